@@ -18,11 +18,11 @@ pub(crate) use self::saved::SavedConnection;
 pub use self::saved::use_configuration_folder;
 use crate::terminal::note;
 
-/// This is where `tidemark dev` listens.
+/// The address on which `tidemark dev` listens.
 const URL_DEFAULT: &str = "http://127.0.0.1:8787";
 
 /// How long a node may take to answer. This is longer than the node's own deadline.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// These flags choose the nodes that a command talks to.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -180,33 +180,33 @@ impl Access {
         }
     }
 
-    /// Returns the given token, or else the saved one if `url` is saved. `url` may come from a node's response.
+    /// Returns the token to send to `url`, which may be untrusted. The saved token is only used for saved URLs.
     fn token_for(&self, url: &str) -> Option<&Secret> {
-        let saved = self.saved.as_ref().filter(|saved| saved.is_for(url));
+        let saved = self.saved.as_ref().filter(|saved| saved.has_url(url));
         self.token.as_ref().or_else(|| saved?.token.as_ref())
     }
 
     /// Builds a client that sends requests only to the node at `url`.
     pub(crate) fn node(&self, url: &str) -> anyhow::Result<NodeClient> {
-        let builder = self.client(url).connect_wait(ANSWER_WAIT);
-        Ok(builder.build_for_node(ANSWER_WAIT)?)
+        let builder = self.client(url).connect_wait(RESPONSE_TIMEOUT);
+        Ok(builder.build_for_node(RESPONSE_TIMEOUT)?)
     }
 }
 
 impl TokenArgs {
     /// Reads the files that the arguments name, and ignores the saved connection.
     pub(crate) fn access(&self) -> anyhow::Result<Access> {
-        self.trust.access(self.given()?, None)
+        self.trust.access(self.read_token()?, None)
     }
 
     /// Returns the nodes at these URLs, or else the saved ones.
     pub(crate) fn nodes(&self, urls: &[String]) -> anyhow::Result<Nodes> {
         self.trust
-            .nodes_with_saved(urls, self.given()?, SavedConnection::get()?)
+            .nodes_with_saved(urls, self.read_token()?, SavedConnection::get()?)
     }
 
     /// Like [`Self::nodes`], for a command that queries every node. It first updates the saved list of voters.
-    pub(crate) async fn each_node(&self, urls: &[String]) -> anyhow::Result<Nodes> {
+    pub(crate) async fn refresh_nodes(&self, urls: &[String]) -> anyhow::Result<Nodes> {
         let nodes = self.nodes(urls)?;
         let Some(saved) = nodes.access.saved.as_ref().filter(|_| urls.is_empty()) else {
             return Ok(nodes);
@@ -226,7 +226,7 @@ impl TokenArgs {
         Ok(Nodes { urls, access })
     }
 
-    fn given(&self) -> Result<Option<Secret>, SecretFileError> {
+    fn read_token(&self) -> Result<Option<Secret>, SecretFileError> {
         first_secret(self.token_file.as_deref(), self.token.as_ref())
     }
 }
@@ -256,7 +256,7 @@ impl TrustArgs {
             (urls, _) => urls.to_vec(),
         };
         // A client sends one token to all of its nodes, so use the saved token only if every URL is saved.
-        let saved = saved.filter(|saved| urls.iter().all(|url| saved.is_for(url)));
+        let saved = saved.filter(|saved| urls.iter().all(|url| saved.has_url(url)));
         let access = self.access(token, saved)?;
         Ok(Nodes { urls, access })
     }

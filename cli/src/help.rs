@@ -6,8 +6,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
 use crate::CommandLine;
 
-/// A group has a heading, and the names of its commands or flags with spaces between them. `*` stands for the flags that no group
-/// names.
+/// A help section: its heading, and its space-separated command or flag names. `*` means all remaining flags.
 type Group = (&'static str, &'static str);
 
 const COMMANDS: [Group; 4] = [
@@ -72,9 +71,9 @@ const NODE_FOOTER: &str = "A flag such as --data is also the variable TIDEMARK_D
 /// Returns the program's command line, with its help arranged.
 pub(crate) fn command() -> Command {
     let program = CommandLine::command().mut_subcommands(|command| match command.get_name() {
-        "primary" => node(command, &[PRIMARY_FIRST, VOTERS, HISTORY], &[REPLICATION]),
-        "replica" => node(command, &[REPLICA_FIRST, REPLICATION], &[VOTERS, HISTORY]),
-        _ => client(command),
+        "primary" => arrange_node_help(command, &[PRIMARY_FIRST, VOTERS, HISTORY], &[REPLICATION]),
+        "replica" => arrange_node_help(command, &[REPLICA_FIRST, REPLICATION], &[VOTERS, HISTORY]),
+        _ => arrange_client_help(command),
     });
     let template = overview(&program);
     program.help_template(template)
@@ -99,17 +98,17 @@ fn overview(program: &Command) -> String {
     )
 }
 
-/// Moves the flags for the connection behind a command's own.
-fn client(command: Command) -> Command {
-    let command = command.mut_subcommands(client);
+/// Lists the connection flags (`--url`, `--token`, …) last in the help of a command and its subcommands.
+fn arrange_client_help(command: Command) -> Command {
+    let command = command.mut_subcommands(arrange_client_help);
     match flag_id(&command, "url") {
-        Some(_) => grouped(command, [&CONNECTION]),
+        Some(_) => group_flags(command, [&CONNECTION]),
         None => command,
     }
 }
 
-/// Gives each flag of a node one line. Details, rare flags and those of the other role appear only in `--help-all`.
-fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
+/// Arranges the help of `primary` or `replica`: one line per flag. Details and rare flags appear only in `--help-all`.
+fn arrange_node_help(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
     let help = Arg::new("help").short('h').long("help");
     let help_all = Arg::new("help-all").long("help-all");
     let command = command
@@ -121,7 +120,7 @@ fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
                 .help("Print all flags with their details"),
         )
         .after_help(NODE_FOOTER);
-    grouped(command, own.iter().chain(&NODE).chain(of_other_role)).mut_args(|flag| {
+    group_flags(command, own.iter().chain(&NODE).chain(of_other_role)).mut_args(|flag| {
         let heading = flag.get_help_heading();
         let is_of_other_role = of_other_role.iter().any(|group| Some(group.0) == heading);
         let is_hidden = is_of_other_role || flag.is_hide_short_help_set();
@@ -137,7 +136,7 @@ fn node(command: Command, own: &[Group], of_other_role: &[Group]) -> Command {
 }
 
 /// Puts flags under headings, in the given order. A flag belongs to the first group that names it.
-fn grouped<'g>(mut command: Command, groups: impl IntoIterator<Item = &'g Group>) -> Command {
+fn group_flags<'g>(mut command: Command, groups: impl IntoIterator<Item = &'g Group>) -> Command {
     let (mut placed, groups) = (Vec::new(), Vec::from_iter(groups));
     let is_named = |flag: &str| {
         groups

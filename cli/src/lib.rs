@@ -28,11 +28,11 @@ use crate::commands::{
     audit, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
     recover, serve, statements, token, top, transfer, usage, verify, voters, wan,
 };
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::note;
 
 /// The exit code of `verify` if it found no damage but could not read everything.
-const EXIT_UNREAD: u8 = 2;
+const EXIT_UNREADABLE: u8 = 2;
 
 /// A self-hosted, globally replicated edge SQL database in the manner of Cloudflare D1.
 #[derive(Parser, Debug)]
@@ -118,7 +118,7 @@ pub fn main() -> ExitCode {
                 note!("{hint}");
             }
             if error.is::<tidemark_recovery::verify::Unread>() {
-                return ExitCode::from(EXIT_UNREAD);
+                return ExitCode::from(EXIT_UNREADABLE);
             }
             ExitCode::FAILURE
         }
@@ -137,7 +137,9 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Primary(args)) => serve::run(Role::Primary, args).await,
             Some(Command::Replica(args)) => serve::run(Role::Replica, args).await,
             Some(Command::Cluster(args)) => cluster::run(&args),
-            Some(Command::Voters(args)) => during("waiting for the cell", voters::run(args)).await,
+            Some(Command::Voters(args)) => {
+                with_spinner("waiting for the cell", voters::run(args)).await
+            }
             Some(Command::Cells(args)) => cells::run(args).await,
             Some(Command::Db(args)) => db::run(args).await,
             Some(Command::Login(args)) => login::login(args).await,
@@ -151,13 +153,21 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             Some(Command::Export(args)) => transfer::export(args).await,
             Some(Command::Changes(args)) => changes::run(args).await,
             Some(Command::Convert) => commands::convert::run(),
-            Some(Command::Verify(args)) => during("verifying", verify::run(args)).await,
-            Some(Command::Restore(args)) => during("restoring", recover::run_restore(args)).await,
-            Some(Command::Recover(args)) => during("recovering", recover::run(args)).await,
-            Some(Command::Token(args)) => during("waiting for the node", token::run(args)).await,
-            Some(Command::Audit(args)) => during("reading the audit trail", audit::run(args)).await,
+            Some(Command::Verify(args)) => with_spinner("verifying", verify::run(args)).await,
+            Some(Command::Restore(args)) => {
+                with_spinner("restoring", recover::run_restore(args)).await
+            }
+            Some(Command::Recover(args)) => with_spinner("recovering", recover::run(args)).await,
+            Some(Command::Token(args)) => {
+                with_spinner("waiting for the node", token::run(args)).await
+            }
+            Some(Command::Audit(args)) => {
+                with_spinner("reading the audit trail", audit::run(args)).await
+            }
             Some(Command::Top(args)) => top::run(args).await,
-            Some(Command::Health(args)) => during("waiting for the node", health::run(args)).await,
+            Some(Command::Health(args)) => {
+                with_spinner("waiting for the node", health::run(args)).await
+            }
             Some(Command::Completions(args)) => completions::run(&args),
             Some(Command::Wan(args)) => wan::run(args).await,
         }

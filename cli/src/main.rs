@@ -2,11 +2,9 @@
 
 use std::process::ExitCode;
 
-/// SQLite uses this allocator too. Its background thread returns the memory of closed databases to the system within seconds,
-/// which glibc's allocator does not do.
+/// The allocator for Rust and SQLite. Unlike glibc's, jemalloc returns the memory of closed databases to the OS within seconds.
 ///
-/// Only the program sets it, not the library. The nodes that tests start use glibc's, because jemalloc deadlocks with libfiu,
-/// which the tests preload.
+/// It is set here rather than in the library, because tests preload libfiu (for fault injection), which deadlocks with jemalloc.
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

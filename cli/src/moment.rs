@@ -1,4 +1,4 @@
-//! Moments in the user's time zone.
+//! Parses and formats points in time, using the user's time zone.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -9,9 +9,9 @@ use crate::terminal::note;
 /// How far a node's clock may be ahead of this machine's.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-/// Reads a moment. A time without an offset is local.
+/// Parses a point in a database's history, such as `5m ago`, a date or a bookmark. A time without a UTC offset is local.
 ///
-/// A future time names the newest state. It gets a warning, because mostly its date or zone is wrong.
+/// A time in the future selects the newest state, and prints a warning because it is probably a mistake.
 pub(crate) fn parse(text: &str) -> Result<Moment, MomentError> {
     let moment = Moment::parse_in(text, &TimeZone::system())?;
     let now = Timestamp::now();

@@ -7,7 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use tidemark_client::DatabaseInfo;
 pub(crate) use tidemark_convert::counted;
 
-pub(crate) use self::fit::fitted;
+pub(crate) use self::fit::render_table;
 
 /// The number of names that a message lists, at most.
 const NAMED_MAX: usize = 10;
@@ -26,7 +26,7 @@ pub(crate) fn named(databases: &[DatabaseInfo]) -> String {
     first_few(&Vec::from_iter(databases.iter().map(|it| &it.name)))
 }
 
-/// Returns an empty table in the program's style. Print it through [`fitted`].
+/// Returns an empty table in the program's style. Print it through [`render_table`].
 pub(crate) fn blank_table() -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);

@@ -17,7 +17,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(150);
 
 /// The indicators that are on the screen.
 static SHOWN: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
-/// Set while an indicator made with `alone` exists, which hides any new ones.
+/// Set while an indicator made with `hide_others` exists, which hides any new ones.
 static HIDE_OTHERS: AtomicBool = AtomicBool::new(false);
 
 /// A progress indicator. Dropping it removes it from the screen.
@@ -50,7 +50,7 @@ impl Progress {
     }
 
     /// Hides the indicators that start while this one lasts.
-    pub(crate) fn alone(mut self) -> Self {
+    pub(crate) fn hide_others(mut self) -> Self {
         HIDE_OTHERS.store(true, Ordering::Relaxed);
         self.is_alone = true;
         self
@@ -102,7 +102,7 @@ fn draw(bar: ProgressBar) -> Option<(Sender<()>, JoinHandle<()>)> {
 }
 
 /// Shows a spinner while `work` runs.
-pub(crate) async fn during<T>(label: impl AsRef<str>, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_spinner<T>(label: impl AsRef<str>, work: impl Future<Output = T>) -> T {
     let _progress = Progress::spinner(label);
     work.await
 }

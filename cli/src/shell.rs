@@ -3,12 +3,11 @@
 //! 1. [`run`] connects and opens a database.
 //! 2. Text comes from `--command`, from a terminal ([`editor`], whole statements), or from a pipe (lines,
 //!    until [`statement::is_complete`]).
-//! 3. [`Interpreter::submit`] executes the text. SQL runs on one connection, in the requests that [`statement_queue`] makes of it. A
-//!    [`dump`] is loaded as a whole.
+//! 3. [`Interpreter::submit`] executes the text. SQL runs on one connection, batched into requests by [`statement_queue`]. A [`dump`]
+//!    is loaded as a whole.
 //! 4. The result is printed: rows by [`mode`], the rest by [`render`].
 //!
-//! At a terminal an error is shown and the next statement awaited; elsewhere the first one ends the
-//! program with exit code 1.
+//! An interactive shell prints an error and continues. In a script, the first error exits with code 1.
 
 mod command;
 mod completion;
@@ -32,7 +31,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tidemark_convert::{has_lone_cr, line_end_warning, with_line_feeds};
+use tidemark_convert::{convert_cr_to_lf, has_lone_cr, line_end_warning};
 use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -42,14 +41,14 @@ use self::completion::SharedNames;
 use self::editor::{Input, InputKind, LineEditor};
 use self::interpreter::{Flow, Interpreter, OutputStyle};
 use self::mode::Mode;
-use self::whole_exports::WholeExports;
+use self::whole_exports::ExportBuffer;
 use crate::access::hint;
 use crate::commands::transfer::Target;
 use crate::progress;
 use crate::terminal::{self, Out, note};
 
 /// How long to wait for the node's status at startup, before showing the prompt without it.
-const GREETING_WAIT: Duration = Duration::from_secs(2);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The size of the read buffer for a piped script.
 const PIPE_BYTES: usize = 256 << 10;
@@ -99,9 +98,8 @@ pub(crate) struct Args {
     escape_formulas: bool,
 }
 
-/// Runs the shell.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    // No name has a space or begins with a dot, so this is SQL or a command for the default database.
+    // A database name has no spaces and no leading dot. Treat such an argument as SQL or a dot command.
     let (name, sql) = match args.name {
         Some(text) if text.contains(char::is_whitespace) || text.starts_with('.') => {
             (None, vec![text])
@@ -126,7 +124,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let outcome = if interactive {
         run_interactive(&mut interpreter, database).await
     } else {
-        progress::during("connecting", interpreter.start(database)).await?;
+        progress::with_spinner("connecting", interpreter.start(database)).await?;
         run_script(&mut interpreter, &commands).await
     };
     let outcome = match outcome {
@@ -146,12 +144,12 @@ async fn run_interactive(
     database: Option<&str>,
 ) -> anyhow::Result<()> {
     let mut out = terminal::stdout();
-    match timeout(GREETING_WAIT, interpreter.describe_node()).await {
+    match timeout(GREETING_TIMEOUT, interpreter.describe_node()).await {
         Ok(Ok(who)) => writeln!(out, "{who}; .help tells what can be done here")?,
         Ok(Err(error)) => note!("the node does not tell its status: {error:#}"),
-        Err(_) => note!("no node has answered in {GREETING_WAIT:?} yet"),
+        Err(_) => note!("no node has answered in {GREETING_TIMEOUT:?} yet"),
     }
-    if let Err(error) = progress::during("connecting", interpreter.start(database)).await {
+    if let Err(error) = progress::with_spinner("connecting", interpreter.start(database)).await {
         print_error(&error);
     }
     let known = SharedNames::default();
@@ -195,11 +193,11 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
     interpreter.expect_script();
     if commands.is_empty() {
         let pipe = BufReader::with_capacity(PIPE_BYTES, io::stdin());
-        let pipe = BufReader::with_capacity(PIPE_BYTES, WholeExports::new(pipe));
+        let pipe = BufReader::with_capacity(PIPE_BYTES, ExportBuffer::new(pipe));
         return read_pipe(interpreter, Box::new(pipe), &mut out).await;
     }
     for command in commands {
-        let command = &*with_line_feeds(command);
+        let command = &*convert_cr_to_lf(command);
         TruncationCheck::text(command)?;
         line_end_warning(command).inspect(|warning| note!("{warning}"));
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
@@ -209,7 +207,7 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
     interpreter.end(&mut out).await
 }
 
-/// Runs what comes through a pipe. Statements that have arrived together may be sent together; none waits for more input.
+/// Runs a piped script. Statements that are already buffered may be batched, but none is delayed to fill a batch.
 async fn read_pipe(
     interpreter: &mut Interpreter,
     mut pipe: Box<dyn BufRead + Send>,
@@ -248,11 +246,11 @@ async fn read_pipe(
             };
             let mut lines = Cow::Borrowed(line);
             if has_lone_cr(line) {
-                // Check for a truncated export again: `WholeExports` saw these CR-separated lines as one.
+                // Check for a truncated export again: `ExportBuffer` saw these CR-separated lines as one.
                 TruncationCheck::text(line.trim_end())?;
                 // Include the earlier text when converting line endings, because it may have opened a string literal.
                 let all = format!("{text}{line}");
-                lines = with_line_feeds(&all)[text.len()..].to_owned().into();
+                lines = convert_cr_to_lf(&all)[text.len()..].to_owned().into();
                 line_end_warning(&lines).inspect(|warning| note!("{warning}"));
             }
             for line in lines.split_inclusive('\n') {

@@ -31,17 +31,17 @@ pub(crate) const OUTPUT: Output = Output {
 /// Whether duplicate notes are suppressed, and the notes that were printed while they were.
 static REPEATS: Mutex<(bool, BTreeSet<String>)> = Mutex::new((false, BTreeSet::new()));
 
-/// Ends [`each_note_once`] when it is dropped.
+/// Ends [`deduplicate_notes`] when it is dropped.
 #[derive(Debug)]
-pub(crate) struct EachNoteOnce(());
+pub(crate) struct NoteDedupGuard(());
 
 /// Suppresses duplicate notes, for work that would print the same ones for thousands of databases.
-pub(crate) fn each_note_once() -> EachNoteOnce {
+pub(crate) fn deduplicate_notes() -> NoteDedupGuard {
     REPEATS.lock().0 = true;
-    EachNoteOnce(())
+    NoteDedupGuard(())
 }
 
-impl Drop for EachNoteOnce {
+impl Drop for NoteDedupGuard {
     fn drop(&mut self) {
         REPEATS.lock().0 = false;
     }
@@ -56,7 +56,7 @@ pub(crate) fn print_note(text: fmt::Arguments<'_>) {
     {
         return;
     }
-    // There is no place left to report that standard error is closed.
+    // Ignore the error: with standard error closed, it cannot be reported.
     let _ = progress::suspend(|| io::stderr().write_all(line.as_bytes()));
 }
 
@@ -100,7 +100,7 @@ impl Write for Stdout {
 #[derive(Debug)]
 pub(crate) struct Escaping<W> {
     out: W,
-    /// The last write ended with these bytes, within a character or between CR and LF.
+    /// Bytes held back from the last write: an incomplete UTF-8 character, or a CR that an LF may follow.
     unfinished: Vec<u8>,
 }
 

@@ -113,8 +113,8 @@ impl NewDatabase {
         self
     }
 
-    /// Creates the database as a copy of `template`, a name or UUID. It inherits the jurisdiction, and the size limit and replication
-    /// unless they are set here. The client's deadline does not apply: the call waits while the leader makes progress.
+    /// Creates the database as a copy of `template`, a name or UUID. The copy inherits the template's jurisdiction, and by default
+    /// its size limit and replication. The call ignores the client's deadline, and waits as long as the leader makes progress.
     #[must_use]
     pub fn template(mut self, template: impl Into<String>) -> Self {
         self.0.template = Some(template.into());
@@ -146,17 +146,19 @@ impl Client {
     ) -> Result<DatabaseInfo, Error> {
         let NewDatabase(database) = database.into();
         if database.template.is_some() {
-            let made = self.make(
+            let made = self.post_for_result(
                 "/tidemark/v1/databases".to_owned(),
                 &database,
                 LONG_WORK_MAX,
             );
-            return made.await.map_err(|it| if_too_old(it, "copy a template"));
+            return made
+                .await
+                .map_err(|it| explain_old_node(it, "copy a template"));
         }
-        let made = self.make(self.databases_path(), &database, self.deadline());
+        let made = self.post_for_result(self.databases_path(), &database, self.deadline());
         let made: DatabaseInfo = made.await?;
         if database.size_limit.is_some() && made.size_limit.is_none() {
-            // An earlier version ignores the limit.
+            // The node runs an earlier version, which ignored the size limit in the request.
             return self.set_size_limit(&made.uuid, database.size_limit).await;
         }
         Ok(made)
@@ -206,7 +208,7 @@ impl Client {
         change: &serde_json::Value,
     ) -> Result<DatabaseInfo, Error> {
         let path = self.database_path(name_or_uuid, None)?;
-        let mut call = self.plain(Method::PATCH, path, Effect::Possible);
+        let mut call = self.new_call(Method::PATCH, path, Effect::Possible);
         call.body = Some(change.to_string().into());
         self.call(&call).await?.result()
     }
@@ -239,7 +241,7 @@ impl Client {
             timestamp,
         };
         let path = self.database_path(source, Some("branch"))?;
-        self.make(path, &branch, LONG_WORK_MAX).await
+        self.post_for_result(path, &branch, LONG_WORK_MAX).await
     }
 
     /// Brings back a deleted database under a new UUID. A name means the database of that name that was deleted last.
@@ -265,7 +267,7 @@ impl Client {
         Ok((reply.result()?, warnings(&reply)))
     }
 
-    pub(crate) async fn make<T: DeserializeOwned>(
+    pub(crate) async fn post_for_result<T: DeserializeOwned>(
         &self,
         path: String,
         body: &impl Serialize,
@@ -282,7 +284,7 @@ impl Client {
     ) -> Result<Reply, Error> {
         let body = serde_json::to_vec(body)
             .map_err(|error| Error::config(format!("write request: {error}")))?;
-        let mut call = self.plain(Method::POST, path, Effect::Possible);
+        let mut call = self.new_call(Method::POST, path, Effect::Possible);
         call.body = Some(body.into());
         call.deadline = deadline;
         self.call(&call).await
@@ -317,10 +319,10 @@ impl Client {
             let after = databases.last().map_or("", |it| &it.name);
             let path = format!("/tidemark/v1/databases?pattern={pattern}&after={after}");
             let reply = self
-                .call(&self.plain(Method::GET, path, Effect::None))
+                .call(&self.new_call(Method::GET, path, Effect::None))
                 .await;
             let page: Vec<MatchedDatabase> = reply
-                .map_err(|it| if_too_old(it, "list by a pattern"))?
+                .map_err(|it| explain_old_node(it, "list by a pattern"))?
                 .result()?;
             match page.last() {
                 None => return Ok(databases),
@@ -343,7 +345,7 @@ impl Client {
         let path = self.database_path(name_or_uuid, Some("script"))?;
         let body = serde_json::json!({ "sql": sql });
         let reply = self.post(path, &body, self.deadline()).await;
-        let reply = reply.map_err(|it| if_too_old(it, "run a script in one request"))?;
+        let reply = reply.map_err(|it| explain_old_node(it, "run a script in one request"))?;
         let element = reply.result::<Vec<Element>>()?.pop();
         Ok(Outcome {
             meta: element.map(|it| it.meta).unwrap_or_default(),
@@ -369,7 +371,7 @@ impl Client {
                 "{}?page={number}&per_page={PAGE_LENGTH}{filter}",
                 self.databases_path()
             );
-            let mut call = self.plain(Method::GET, path, Effect::None);
+            let mut call = self.new_call(Method::GET, path, Effect::None);
             call.deadline = deadline;
             let reply = self.call(&call).await?;
             let page: Envelope<Vec<DatabaseInfo>> = reply.envelope()?;
@@ -393,7 +395,7 @@ impl Client {
     /// A database by name or UUID.
     pub async fn describe_database(&self, name_or_uuid: &str) -> Result<DatabaseInfo, Error> {
         let path = self.database_path(name_or_uuid, None)?;
-        self.call(&self.plain(Method::GET, path, Effect::None))
+        self.call(&self.new_call(Method::GET, path, Effect::None))
             .await?
             .result()
     }
@@ -412,14 +414,14 @@ impl Client {
         name_or_uuid: &str,
     ) -> Result<Vec<String>, Error> {
         let path = self.database_path(name_or_uuid, None)?;
-        let call = self.plain(Method::DELETE, path, Effect::Possible);
+        let call = self.new_call(Method::DELETE, path, Effect::Possible);
         Ok(warnings(&self.call(&call).await?))
     }
 
     /// Returns the status of the node that answers.
     pub async fn node_status(&self) -> Result<NodeStatus, Error> {
         let path = "/tidemark/v1/status".to_owned();
-        self.call(&self.plain(Method::GET, path, Effect::None))
+        self.call(&self.new_call(Method::GET, path, Effect::None))
             .await?
             .result()
     }
@@ -431,12 +433,12 @@ impl Client {
             "/tidemark/v1/databases/{}/verify",
             path_segment(name_or_uuid)?
         );
-        self.call(&self.plain(Method::POST, path, Effect::None))
+        self.call(&self.new_call(Method::POST, path, Effect::None))
             .await?
             .result()
     }
 
-    pub(crate) fn plain(&self, method: Method, path: String, effect: Effect) -> Call {
+    pub(crate) fn new_call(&self, method: Method, path: String, effect: Effect) -> Call {
         Call {
             method,
             path,
@@ -452,7 +454,7 @@ impl Client {
 }
 
 /// Rewords the error from a node too old to have the route. The HTTP status alone would suggest a missing database.
-pub(crate) fn if_too_old(error: Error, doing: &str) -> Error {
+pub(crate) fn explain_old_node(error: Error, doing: &str) -> Error {
     if !matches!(error, Error::Failed { code: NO_ROUTE, .. }) {
         return error;
     }
@@ -460,7 +462,7 @@ pub(crate) fn if_too_old(error: Error, doing: &str) -> Error {
     Error::failed(FailureKind::BadRequest, text)
 }
 
-/// Returns the warnings of a request that has taken effect, whatever its body is.
+/// Returns the warnings in a successful response. An unreadable body is no error: the request has taken effect.
 fn warnings(reply: &Reply) -> Vec<String> {
     let answer = reply.envelope::<Envelope<IgnoredAny>>();
     let warnings = answer.into_iter().flat_map(|it| it.messages);

@@ -65,7 +65,7 @@ pub struct QueryResult<T> {
     pub rows: Vec<T>,
     /// The execution metadata.
     pub meta: Meta,
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub bookmark: Option<String>,
 }
 
@@ -74,7 +74,7 @@ pub struct QueryResult<T> {
 pub struct Outcome {
     /// The execution metadata. All zero and empty if an earlier attempt took effect and its response was not stored.
     pub meta: Meta,
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub bookmark: Option<String>,
 }
 
@@ -87,7 +87,7 @@ pub struct RawResult {
     pub rows: Vec<Vec<Value>>,
     /// The execution metadata.
     pub meta: Meta,
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub bookmark: Option<String>,
 }
 
@@ -149,7 +149,7 @@ pub struct Answers<R = RawResult> {
     /// One result per statement. Empty if an earlier attempt of the request took effect and its response was not stored, for example
     /// because it was too large.
     pub results: Vec<R>,
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub bookmark: Option<String>,
     /// The node that ran the request.
     pub served_by: Option<ServedBy>,

@@ -1,6 +1,6 @@
-//! The body of an answer, decompressed while it arrives.
+//! Decompresses a response body while it arrives.
 //!
-//! reqwest's own decompression feature would also change every other reqwest client of the user's program.
+//! reqwest's `gzip` feature is not used, because Cargo would enable it for every reqwest client in the user's program.
 
 use std::io::{self, Write as _};
 

@@ -1,11 +1,11 @@
 //! Streaming responses, so that a large one need not be in memory at once.
 //!
-//! 1. The headers and the first [`BEGINNING_BYTES`] are received as usual, with retries. Most responses end there.
+//! 1. The headers and the first [`PREFIX_BYTES`] are received as usual, with retries. Most responses end there.
 //! 2. [`receive_rest`] receives the rest in its own task, no faster than the caller reads.
 //! 3. [`AnswerStream`] parses the JSON incrementally: the results, their rows, and the fields that follow.
 //!
-//! Trap: a node disconnects a client that stops reading, and a user may stay on one screen of output for long.
-//! So [`receive_rest`] buffers all the rest once the reader has been idle for [`READER_IDLE_MAX`].
+//! A node disconnects a client that stops reading, as happens while a user pages through the output. So [`receive_rest`] buffers all
+//! the rest once the reader has been idle for [`READER_IDLE_MAX`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,9 +23,9 @@ use crate::error::Error;
 use crate::unread_rows::UnreadResult;
 
 /// Bytes buffered before the first row is returned. A response that is cut off within them is retried.
-pub(crate) const BEGINNING_BYTES: usize = 64 << 10;
+pub(crate) const PREFIX_BYTES: usize = 64 << 10;
 /// The size of the read-ahead buffer.
-const AHEAD_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 /// If the reader is idle this long, the rest of the response is buffered. Well below the node's timeout of 30 s.
 const READER_IDLE_MAX: Duration = Duration::from_secs(5);
 
@@ -155,7 +155,7 @@ impl AnswerStream {
         self.end_if_failed(next)
     }
 
-    /// Nothing can be read after an error.
+    /// Ends the stream if `outcome` is an error.
     fn end_if_failed<T>(&mut self, outcome: Result<T, Error>) -> Result<T, Error> {
         if outcome.is_err() {
             self.section = Section::End;
@@ -176,7 +176,7 @@ impl AnswerStream {
         if self.section == Section::End {
             return Ok(None);
         }
-        if self.text.closes().await? {
+        if self.text.try_close().await? {
             while self.text.field().await?.is_some() {
                 self.text.value().await?;
             }
@@ -248,9 +248,9 @@ impl AnswerStream {
                 self.read_statement().await?;
                 continue;
             }
-            match next.and_then(|_| self.text.whole()) {
+            match next.and_then(|_| self.text.try_value()) {
                 Some(text) => rows.push(self.row(&text)?),
-                None if rows.is_empty() => self.text.more().await?,
+                None if rows.is_empty() => self.text.fill().await?,
                 None => break,
             }
         }
@@ -292,7 +292,7 @@ struct JsonReader {
 
 impl JsonReader {
     /// Waits for more of the answer.
-    async fn more(&mut self) -> Result<(), Error> {
+    async fn fill(&mut self) -> Result<(), Error> {
         let piece = match &mut self.rest {
             Some(rest) => rest.recv().await,
             None => None,
@@ -316,13 +316,13 @@ impl JsonReader {
         loop {
             match self.next() {
                 Some(byte) => return Ok(byte),
-                None => self.more().await?,
+                None => self.fill().await?,
             }
         }
     }
 
     /// Takes the next value, if it has arrived completely.
-    fn whole(&mut self) -> Option<Bytes> {
+    fn try_value(&mut self) -> Option<Bytes> {
         let end = self.scan.end(&self.buffer[self.scanned..]);
         let Some(end) = end else {
             self.scanned = self.buffer.len();
@@ -336,9 +336,9 @@ impl JsonReader {
     async fn value(&mut self) -> Result<Bytes, Error> {
         self.first().await?;
         loop {
-            match self.whole() {
+            match self.try_value() {
                 Some(value) => return Ok(value),
-                None => self.more().await?,
+                None => self.fill().await?,
             }
         }
     }
@@ -357,7 +357,7 @@ impl JsonReader {
     }
 
     /// Consumes a closing bracket if one is next. Returns whether it did.
-    async fn closes(&mut self) -> Result<bool, Error> {
+    async fn try_close(&mut self) -> Result<bool, Error> {
         let closes = matches!(self.first().await?, b']' | b'}');
         self.buffer.advance(usize::from(closes));
         Ok(closes)
@@ -365,7 +365,7 @@ impl JsonReader {
 
     /// The name of the next field of an object. `None` after the last.
     async fn field(&mut self) -> Result<Option<String>, Error> {
-        if self.closes().await? {
+        if self.try_close().await? {
             return Ok(None);
         }
         read(&self.value().await?).map(Some)
@@ -440,7 +440,7 @@ async fn read_ahead(
     let mut has_ended = false;
     let mut is_slow = false;
     while !has_ended || !held.is_empty() {
-        let takes = !has_ended && (held_bytes < AHEAD_BYTES || is_slow);
+        let takes = !has_ended && (held_bytes < READ_AHEAD_BYTES || is_slow);
         tokio::select! {
             reader = to.reserve(), if !held.is_empty() => {
                 let (Ok(reader), Some(piece)) = (reader, held.pop_front()) else {

@@ -34,7 +34,7 @@ pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
 /// The minimum discovery interval. A shorter one would overload the nodes.
 const DISCOVERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The idle timeout of pooled connections, shorter than a server's or load balancer's is likely to be.
-const POOL_IDLE: Duration = Duration::from_secs(30);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Which kind of client is built.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -176,7 +176,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the wall clock, by which the client notices that its machine slept between two tries. Default: the operating system's.
+    /// Sets the wall clock, used to detect that the machine was suspended between retries. Default: the operating system's.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
@@ -255,7 +255,7 @@ impl ClientBuilder {
         let http = || {
             let http = reqwest::Client::builder()
                 .connect_timeout(self.connect_wait)
-                .pool_idle_timeout(POOL_IDLE)
+                .pool_idle_timeout(POOL_IDLE_TIMEOUT)
                 .tcp_nodelay(true)
                 // With HTTP/2, retries and health checks would reuse a stalled connection.
                 .http1_only()
@@ -264,7 +264,7 @@ impl ClientBuilder {
                 .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));
             match route {
                 Route::ToCluster => http,
-                // A proxy may redirect a link to HTTPS. reqwest drops the token if the host or port changes.
+                // A proxy may redirect an upload or download URL to HTTPS. reqwest drops the token if the host or port changes.
                 Route::ToNode => http.no_proxy().redirect(Policy::default()),
             }
         };

@@ -1,8 +1,8 @@
-//! The stream of changed rows.
+//! Streams the changed rows of a database, and reconnects when the connection breaks.
 //!
-//! The stream reads JSON lines, and only when polled. Its cursor advances after each whole line, and each new connection resumes from
-//! that cursor. So a disconnect at any byte causes no gap and no duplicate. If a node disconnects a consumer that does not poll, the
-//! stream reconnects as usual.
+//! The node sends one JSON message per line. The client saves the cursor of each complete line and resumes from it after a
+//! disconnect, so no change is lost or repeated. The socket is read only while the stream is polled, so a node may disconnect a slow
+//! consumer. The stream then reconnects too.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use tidemark_protocol::{Bookmark, Failure, with_causes};
 use tokio::time::timeout;
 
 use crate::error::Error;
-use crate::reconnect::{self, Connected, Disconnect, Reconnect, SILENCE_MAX};
+use crate::reconnect::{self, Connected, Disconnect, IDLE_TIMEOUT, Reconnect};
 use crate::row;
 use crate::target::Target;
 use crate::transport::{Call, Effect};
@@ -67,7 +67,7 @@ pub struct Changes<C = Change> {
 pub enum ChangeEvent<C = Change> {
     /// A transaction, or a part of a large transaction or of a snapshot.
     Changes(Event<C>),
-    /// Nothing else has changed up to this cursor. Store it too, or the stored one may grow too old.
+    /// No further changes exist up to this cursor. Save it, or the last saved cursor may become too old to resume from.
     Heartbeat(Cursor),
     /// Changes are delayed for this reason, until the next item without `stale`. The client keeps trying.
     Stale(String),
@@ -104,7 +104,7 @@ impl<C> Changes<C> {
         self
     }
 
-    /// Asks for messages whose JSON has at most this size. A larger change comes alone. Nodes before 0.3.0 ignore it.
+    /// Limits the JSON size of each message. A larger change gets its own message. Nodes before 0.3.0 ignore the limit.
     pub fn part_bytes(mut self, bytes: u64) -> Self {
         self.request.part_bytes = Some(bytes);
         self
@@ -247,7 +247,7 @@ impl Reader {
                     false => ChangeEvent::Changes(event),
                 })
             }
-            // Return no item before a cursor is known: `Since::Now` would resolve later, and skip changes.
+            // No cursor is known yet. If the stream opened now, it would miss writes made before a node resolves `Since::Now`.
             Message::Stale { message } if self.request.since == Since::Now => {
                 self.disconnect(Disconnect::stale(&message))?;
                 None
@@ -273,7 +273,7 @@ impl Reader {
 
     fn disconnect(&mut self, broken: Disconnect) -> Result<(), Error> {
         self.lines = None;
-        self.reconnect.record_break(broken)
+        self.reconnect.on_disconnect(broken)
     }
 }
 
@@ -291,14 +291,14 @@ fn call(target: &Target, path: &str, request: &ChangesRequest) -> Call {
     url.query_pairs_mut()
         .append_pair("since", &since.to_string())
         .append_pair("format", &format.to_string())
-        // Debezium's envelopes then come in messages too, with cursors and heartbeats.
+        // `unwrap=false` wraps Debezium events in the usual messages, which carry cursors and heartbeats.
         .extend_pairs((*format == Format::Debezium).then_some(("unwrap", "false")))
         .extend_pairs(tables.as_ref().map(|names| ("tables", names.to_string())))
         .extend_pairs(until.map(|bookmark| ("until", bookmark.to_string())))
         .extend_pairs(net.then_some(("net", "true")))
         .extend_pairs(part_bytes.map(|bytes| ("part_bytes", bytes.to_string())));
     let path = format!("{path}?{}", url.query().unwrap_or_default());
-    let mut call = target.client().plain(Method::GET, path, Effect::None);
+    let mut call = target.client().new_call(Method::GET, path, Effect::None);
     let lines = HeaderValue::from_static("application/x-ndjson");
     call.headers.insert(ACCEPT, lines);
     call
@@ -348,7 +348,7 @@ impl Lines {
             if end.is_some() {
                 return Ok(self.arrived.split_to(length));
             }
-            match timeout(SILENCE_MAX, self.response.chunk()).await {
+            match timeout(IDLE_TIMEOUT, self.response.chunk()).await {
                 Ok(Ok(Some(chunk))) => self.arrived.extend_from_slice(&chunk),
                 Ok(Ok(None)) => return Err(Disconnect::closed()),
                 Ok(Err(error)) => return Err(Disconnect::Cut(with_causes(&error.without_url()))),

@@ -9,7 +9,7 @@ use tidemark_protocol::{OnMiss, RequestId};
 use uuid::Builder;
 
 use crate::error::Error;
-use crate::in_doubt::{InDoubt, Tries};
+use crate::in_doubt::{Attempts, InDoubt};
 use crate::nodes::Nodes;
 
 /// A client of one cluster. Cheap to clone; clones share connections.
@@ -82,7 +82,7 @@ impl Client {
         RequestId::new(Builder::from_random_bytes(bytes).into_uuid())
     }
 
-    pub(crate) fn tries(&self, request: RequestId) -> Tries<'_> {
+    pub(crate) fn tries(&self, request: RequestId) -> Attempts<'_> {
         self.settings.in_doubt.tries(request)
     }
 

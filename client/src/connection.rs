@@ -1,10 +1,10 @@
-//! Connections: statements that share SQLite's per-connection state.
+//! A connection keeps SQLite's per-connection state, such as pragmas and an open transaction, between statements.
 //!
-//! A connection is a Hrana stream. Its baton (continuation token) carries the settings and names the open transaction, so any node
-//! can continue it.
+//! It uses Hrana, libSQL's HTTP protocol. Each response has a token (the baton) that encodes the settings and identifies the open
+//! transaction. The next request sends the token back, to any node.
 //!
-//! Invariant: a statement that was meant for a transaction never runs outside of it. If the client cannot tell what a
-//! request did to the transaction, it refuses all statements until [`Connection::roll_back`].
+//! A statement meant for a transaction must never run in autocommit mode. So if the client does not know whether the transaction is
+//! still open, all statements fail until [`Connection::roll_back`].
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::answer::{Answers, RawResult};
 use crate::error::Error;
 use crate::hrana::{self, Steps, Stream};
-use crate::in_doubt::Tries;
+use crate::in_doubt::Attempts;
 use crate::session::Session;
 use crate::target::{Target, answers};
 use crate::transport::Reply;
@@ -106,11 +106,11 @@ impl Connection {
         self.state
     }
 
-    /// Runs statements in one request, up to the first that fails. Each text holds one statement.
+    /// Runs statements in one request, and stops at the first failure. Each SQL string must be a single statement.
     ///
-    /// If a call has both `BEGIN` and `COMMIT` and no savepoint, a failure between them rolls back all of that
-    /// transaction, and [`Connection::roll_back`] must follow. Send the `COMMIT` of an earlier call's `BEGIN` alone: then
-    /// a retry learns whether it happened.
+    /// If a call has both `BEGIN` and `COMMIT` and no savepoint, a failure between them rolls back the whole transaction, and you
+    /// must call [`Connection::roll_back`]. If `BEGIN` was in an earlier call, send `COMMIT` in a call of its own, so that a retry
+    /// can determine whether the transaction committed.
     pub async fn run<S: Into<Statement>>(
         &mut self,
         request: RequestId,
@@ -191,11 +191,11 @@ impl Connection {
         request: RequestId,
         body: &Bytes,
         count: usize,
-        tries: &mut Tries<'_>,
+        tries: &mut Attempts<'_>,
     ) -> Result<Answer, Error> {
         let call = self.target.pipeline_call(request, body.clone())?;
-        let reply = self.target.client().call_after(&call, tries).await?;
-        read(request, &reply, count)
+        let reply = self.target.client().call_tracked(&call, tries).await?;
+        parse_batch_reply(request, &reply, count)
     }
 }
 
@@ -209,7 +209,7 @@ impl Drop for Connection {
     }
 }
 
-/// A step that runs only if the one before it succeeded.
+/// Builds the JSON for one statement of a Hrana batch. The statement runs only if the previous one succeeded.
 fn step((index, Statement { sql, params }): (usize, Statement)) -> Json {
     let before = index.checked_sub(1);
     let condition = before.map(|step| json!({ "type": "ok", "step": step }));
@@ -217,7 +217,7 @@ fn step((index, Statement { sql, params }): (usize, Statement)) -> Json {
 }
 
 /// Reads the answer to a batch of `count` steps.
-fn read(request: RequestId, reply: &Reply, count: usize) -> Result<Answer, Error> {
+fn parse_batch_reply(request: RequestId, reply: &Reply, count: usize) -> Result<Answer, Error> {
     let Stream::<Steps> { baton, results } = reply.envelope()?;
     let mut responses = results.into_iter().map(|outcome| outcome.response);
     let steps = responses.next().flatten().and_then(|batch| batch.result);
@@ -257,7 +257,7 @@ fn read(request: RequestId, reply: &Reply, count: usize) -> Result<Answer, Error
         Some(refusal) if refusal.lost_transaction() => TransactionState::Lost,
         Some(_) | None => TransactionState::Open,
     };
-    let error = refusal.map(|refusal| refusal.error(request, refusal.in_d1_form()));
+    let error = refusal.map(|refusal| refusal.error(request, refusal.d1_message()));
     Ok(Answer {
         progress: Progress { answers, error },
         baton,

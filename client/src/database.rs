@@ -11,10 +11,9 @@ use crate::session::Session;
 use crate::session_state::SessionStart;
 use crate::target::Target;
 
-/// A database.
+/// A handle to a database.
 ///
-/// Requests made on it directly belong to no session: the primary answers them, whichever node receives them, as D1 answers plain
-/// queries. For reads at the nearest replica open a [`Session`].
+/// Queries on this handle belong to no session, so they run on the primary, as in D1. To read from the nearest replica, open a [`Session`].
 #[derive(Clone, Debug)]
 pub struct Database {
     target: Target,
@@ -47,8 +46,8 @@ impl Database {
         Connection::new(self.target.clone())
     }
 
-    /// Requests the changes after a cursor, a bookmark or a moment, from now on, or with all rows first. The node that receives the
-    /// request serves it, even a replica.
+    /// Requests a stream of changed rows. It starts at a cursor, a bookmark, a time, now, or with a snapshot of all rows. Any node
+    /// can serve the stream, including a replica.
     pub fn changes(&self, since: impl Into<Since>) -> Changes {
         Changes::new(self.target.clone(), since.into())
     }

@@ -1,12 +1,12 @@
-//! Discovers the nodes of a cluster, and measures how far they are.
+//! Discovers the nodes of a cluster and measures their latency, in periodic rounds.
 //!
-//! 1. A request finds that a round is due, and starts it in the background. An idle client discovers nothing.
-//! 2. The round probes a few nodes at once, each with two `GET /ready`. The shorter counts as the round trip, since the first may
-//!    have opened the connection. No token is sent.
-//! 3. The client switches to the nearest healthy node, if that is clearly nearer.
-//! 4. Some rounds ask that node for the cluster's map. If the map has a new node, steps 2 and 3 repeat.
+//! 1. When a round is due, the next user request starts it in the background. An idle client sends nothing.
+//! 2. The round probes a few nodes concurrently, each with two `GET /ready` without a token. The faster one gives the round-trip
+//!    time, because the first may include connection setup.
+//! 3. The client switches to the fastest healthy node, if it is clearly faster than the current one.
+//! 4. Some rounds also fetch the cluster's list of nodes. If it has a new node, steps 2 and 3 repeat.
 //!
-//! Only one round runs at a time, and each of its requests has a deadline. A failed probe affects only the rank of its node.
+//! Only one round runs at a time, and each of its requests has a timeout. A failed probe only lowers that node's rank.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +27,9 @@ use crate::nodes::{KnownNode, Nearest, Nodes};
 use crate::transport::Reply;
 
 /// How long a probe may take, with both requests and a connection. A node across the world needs half of this.
-const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for fetching the cluster map, and the deadline sent to the node, which may have to query the leader.
-const MAP_WAIT: Duration = Duration::from_secs(2);
+const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAP_DEADLINE_HEADER: &str = "1500ms";
 
 impl Client {
@@ -78,9 +78,9 @@ impl Client {
     async fn discover(&self, nearest: &Nearest) {
         let before = self.nodes().preferred();
         self.probe_some(nearest).await;
-        let map_from = nearest.selection().map_from();
+        let map_from = nearest.selection().map_source();
         if let Some(node) = map_from {
-            match timeout(MAP_WAIT, self.map(&node)).await {
+            match timeout(MAP_TIMEOUT, self.map(&node)).await {
                 Ok(Some(map)) => {
                     let plain = nearest.plain;
                     let has_new = nearest
@@ -106,13 +106,13 @@ impl Client {
         for url in urls {
             let client = self.clone();
             probes.spawn(async move {
-                let seen = timeout(PROBE_WAIT, client.probe(&url)).await;
+                let seen = timeout(PROBE_TIMEOUT, client.probe(&url)).await;
                 (url, seen.ok().flatten())
             });
         }
         while let Some(probed) = probes.join_next().await {
             if let Ok((url, seen)) = probed {
-                nearest.selection().probed(&url, seen);
+                nearest.selection().record_probe(&url, seen);
             }
         }
         nearest.selection().end_round(Instant::now(), self.jitter());
@@ -168,8 +168,8 @@ fn role(by: &ServedBy) -> Option<Role> {
     }
 }
 
-/// Returns the base URL of a node on the map, if the token may be sent there. It is sent unencrypted only if a given URL is
-/// unencrypted too.
+/// Validates a discovered node's URL. To protect the token, `http://` is accepted only if `plain` is set, which means that the user
+/// configured an `http://` URL too.
 fn advertised_url(url: &str, plain: bool) -> Option<NodeUrl> {
     let base = base_url(url).ok()?;
     (plain || base.starts_with("https:")).then(|| base.into())

@@ -4,26 +4,26 @@ use reqwest::Method;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::erasure::{Branches, ERASURES_PATH, EraseBody, Erasure};
 
-use crate::admin::if_too_old;
+use crate::admin::explain_old_node;
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::transport::Effect;
 
 impl Client {
-    /// Reports whether a database is erased and which branches it has, and changes nothing. A name means the database that has it,
-    /// or else the one of that name that was deleted last.
+    /// Reports whether a database is erased and which branches it has, and changes nothing. If no live database has the name, the
+    /// most recently deleted one of that name is used.
     pub async fn find_erasure(&self, name_or_uuid: &str) -> Result<Erasure, Error> {
         let path = format!("{ERASURES_PATH}/{}", path_segment(name_or_uuid)?);
         let reply = self
-            .call(&self.plain(Method::GET, path, Effect::None))
+            .call(&self.new_call(Method::GET, path, Effect::None))
             .await;
         reply
-            .map_err(|it| if_too_old(it, "erase a database"))?
+            .map_err(|it| explain_old_node(it, "erase a database"))?
             .result()
     }
 
     /// Deletes a database for good: nothing can undelete it afterwards. It fails if the database has branches and `branches` does not
-    /// say what becomes of them. The token must administer all databases.
+    /// specify what to do with them. The token must administer all databases.
     ///
     /// It returns when every cell has recorded the erasure. Nodes and backups then remove the files by themselves, and
     /// [`NodeClient::remove_remains`](crate::NodeClient::remove_remains) reports what is left on a node. After a failure, call it
@@ -41,7 +41,7 @@ impl Client {
         branches: Option<Branches>,
     ) -> Result<Erasure, Error> {
         let uuid = self.find_erasure(name_or_uuid).await?.database.uuid;
-        self.make(
+        self.post_for_result(
             format!("{ERASURES_PATH}/{uuid}"),
             &EraseBody { branches },
             DEADLINE_MAX,

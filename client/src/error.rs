@@ -23,10 +23,10 @@ pub enum Error {
         /// The retry delay that the server requests.
         retry_after: Option<Duration>,
     },
-    /// The request may have taken effect: contact was lost after it was sent.
+    /// The request may have taken effect: the connection was lost after it was sent.
     ///
-    /// Sending it again under the same id (see [`crate::Query::request_id`]) is safe for ten minutes: if it did
-    /// happen, the recorded answer is repeated. Later, the same client returns this error without sending it.
+    /// For ten minutes it is safe to resend the request with the same id (see [`crate::Query::request_id`]): if it already ran, the
+    /// server returns the stored response. After that, this client refuses to resend it and returns this error.
     #[error("outcome of request {request} is unknown: {reason}")]
     Unknown {
         /// The request id to retry with.

@@ -29,7 +29,7 @@ pub(crate) fn body(baton: Option<&str>, requests: &[Json]) -> Bytes {
 
 /// Closes a stream in the background, which rolls back its transaction.
 pub(crate) fn close_later(target: &Target, baton: &str) {
-    // Without a runtime, leave the transaction to the server's timeout.
+    // Outside a Tokio runtime no task can be spawned. The server rolls the transaction back when it times out.
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
@@ -133,7 +133,7 @@ impl Refusal {
     }
 
     /// The message as D1's routes word it: `<message>[ at offset <byte>]: <CODE>[ (extended: <CODE>)]`.
-    pub(crate) fn in_d1_form(&self) -> String {
+    pub(crate) fn d1_message(&self) -> String {
         let input = self.message.strip_prefix("SQLite input error: ");
         if let Some((text, offset)) = input.and_then(|text| text.rsplit_once(" (at offset ")) {
             let offset = offset.trim_end_matches(')');
@@ -247,7 +247,7 @@ mod tests {
         let check = |code: &str, extended: Option<&str>, message: &str, want: &str| {
             let refusal = json!({ "code": code, "extended_code": extended, "message": message });
             let refusal: Refusal = serde_json::from_value(refusal).unwrap();
-            assert_eq!(refusal.in_d1_form(), want);
+            assert_eq!(refusal.d1_message(), want);
         };
         check(
             "SQL_INPUT_ERROR",

@@ -1,6 +1,7 @@
-//! Tracks the age of requests with an unknown outcome, so that no retry is sent too late for the cluster to deduplicate it.
+//! Stops retries that come too late to be safe. The cluster deduplicates a request only for a limited time, so the client tracks the
+//! age of each request whose outcome is unknown.
 //!
-//! The monotonic clock stops while the machine sleeps, and the wall clock can be set back. So ages use whichever advanced more.
+//! The monotonic clock stops during suspend, and the wall clock can be set back. Ages use whichever advanced more.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 
-/// The most requests that are tracked for the caller's own retries. At this limit the older half is evicted.
-const COUNT_MAX: usize = 100_000;
+/// The maximum number of unresolved requests tracked in case the caller resends them. Then the older half is evicted.
+const TRACKED_MAX: usize = 100_000;
 
 /// A reading of both clocks.
 #[derive(Clone, Copy)]
@@ -47,8 +48,8 @@ impl InDoubt {
     }
 
     /// Returns the attempt tracker of a request, which includes the attempts of earlier calls.
-    pub(crate) fn tries(&self, request: RequestId) -> Tries<'_> {
-        Tries {
+    pub(crate) fn tries(&self, request: RequestId) -> Attempts<'_> {
+        Attempts {
             all: self,
             request,
             first: self.requests.lock().get(&request).copied(),
@@ -65,7 +66,7 @@ impl InDoubt {
 }
 
 /// Tracks the attempts of one request. Each is assumed to have possibly run, until shown otherwise.
-pub(crate) struct Tries<'c> {
+pub(crate) struct Attempts<'c> {
     all: &'c InDoubt,
     request: RequestId,
     first: Option<Age>,
@@ -73,7 +74,7 @@ pub(crate) struct Tries<'c> {
     is_retry: bool,
 }
 
-impl Tries<'_> {
+impl Attempts<'_> {
     /// Begins an attempt. For a retry, returns the age of the first attempt, or fails if that is too old.
     pub(crate) fn begin(&mut self) -> Result<Option<Retry>, Error> {
         let now = self.all.now();
@@ -128,15 +129,15 @@ impl Tries<'_> {
     }
 }
 
-impl Drop for Tries<'_> {
+impl Drop for Attempts<'_> {
     fn drop(&mut self) {
         let Some(first) = self.first else {
             return;
         };
         let mut requests = self.all.requests.lock();
-        if requests.len() >= COUNT_MAX {
+        if requests.len() >= TRACKED_MAX {
             let mut times = Vec::from_iter(requests.values().map(|it| it.measured.monotonic));
-            let median = *times.select_nth_unstable(COUNT_MAX / 2).1;
+            let median = *times.select_nth_unstable(TRACKED_MAX / 2).1;
             requests.retain(|_, it| it.measured.monotonic > median);
         }
         requests.insert(self.request, first);

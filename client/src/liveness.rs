@@ -1,8 +1,8 @@
 //! Distinguishes a slow node from a dead one.
 //!
-//! A machine that loses its power or network closes no connections. A request to it would hang until its deadline, although other
-//! nodes could answer. So the client checks the health of a silent node during the request. It keeps waiting if the node answers that
-//! check, or if it refuses the connection: such a node is stopping, and finishes its requests.
+//! A machine that loses power or network does not close its connections, so a request to it would hang until its deadline. While a
+//! response is overdue, the client therefore sends health checks, and fails over if one gets no reply. A refused connection counts as
+//! a reply: the node is shutting down, and still finishes its requests.
 
 use std::error::Error as _;
 use std::io;
@@ -14,33 +14,37 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::node_selection::NodeUrl;
 
-/// The silence before a health check, and the pause between two checks.
-const SILENCE: Duration = Duration::from_millis(500);
+/// How long to wait for a response before the first health check, and between checks.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a health check may take: a connection and a round trip around the world.
-const HEALTH_WAIT: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Resolves when a health check gets no response. If there is no node to fail over to, the timeouts are minutes long, and only
-    /// end calls without a deadline.
+    /// Returns once a health check of `node` gets no response. With no other node to fail over to, the checks are minutes apart, and
+    /// serve only to end calls that have no deadline.
     pub(crate) async fn until_dead(&self, node: &NodeUrl) {
         let (silence, wait) = match self.nodes().count() {
             ..2 => (DEADLINE_MAX, DEADLINE_MAX),
-            _ => (SILENCE, HEALTH_WAIT),
+            _ => (HEALTH_INTERVAL, HEALTH_TIMEOUT),
         };
         loop {
             sleep(silence).await;
             // Any answer proves that the node is alive, so no token is needed.
             let check = self.http().get(format!("{node}/health")).timeout(wait);
-            if check.send().await.is_err_and(|error| is_silence(&error)) {
+            if check
+                .send()
+                .await
+                .is_err_and(|error| is_unreachable(&error))
+            {
                 return;
             }
         }
     }
 }
 
-/// Whether the health check got no response at all. A refused connection shows that the machine is up. If the process had died, the
-/// pending request's connection would have broken.
-fn is_silence(error: &reqwest::Error) -> bool {
+/// Whether the health check got no response at all. A refused or reset connection counts as a response: the machine is up, so it
+/// would have closed the pending request's connection if the process had died.
+fn is_unreachable(error: &reqwest::Error) -> bool {
     let mut cause = error.source();
     while let Some(error) = cause {
         let kind = error.downcast_ref().map(io::Error::kind);

@@ -59,7 +59,8 @@ impl Client {
             MoveTo::Cell(cell) => destination.cell = Some(cell),
         }
         let path = self.database_path(name_or_uuid, Some("move"))?;
-        self.make(path, &destination, self.deadline()).await
+        self.post_for_result(path, &destination, self.deadline())
+            .await
     }
 
     /// Reports where a database is, and how far its newest move has come.
@@ -70,15 +71,15 @@ impl Client {
     /// Like [`Client::move_status`], with the time of that move.
     pub async fn last_move(&self, name_or_uuid: &str) -> Result<MoveReport, Error> {
         let path = self.database_path(name_or_uuid, Some("move"))?;
-        self.call(&self.plain(Method::GET, path, Effect::None))
+        self.call(&self.new_call(Method::GET, path, Effect::None))
             .await?
             .result()
     }
 
-    /// Cancels a move. The state is [`MoveState::Refused`] if the database stays, and [`MoveState::Done`] if it was too late.
+    /// Cancels a move. The state is [`MoveState::Refused`] if it was cancelled, or [`MoveState::Done`] if it was too late.
     pub async fn cancel_move(&self, name_or_uuid: &str) -> Result<MoveStatus, Error> {
         let path = self.database_path(name_or_uuid, Some("move"))?;
-        self.call(&self.plain(Method::DELETE, path, Effect::Possible))
+        self.call(&self.new_call(Method::DELETE, path, Effect::Possible))
             .await?
             .result()
     }

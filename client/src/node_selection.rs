@@ -1,22 +1,20 @@
-//! Selects the node for requests. This module uses no network and no clock; `discovery` reports what it finds here.
+//! Selects the node that receives the client's requests. It does no I/O: `discovery` probes the nodes and passes in the results.
 //!
-//! A node is *fit* if it answered its last probe, the leader lists it, and it has not just failed. A node that the user gave is
-//! fit before its first probe. The client asks the fit node with the shortest smoothed round trip.
+//! The client uses the healthy node with the lowest average round-trip time. A node is healthy if it answered its last probe, is in
+//! the leader's list of nodes (the cluster map), and has not failed recently. Configured nodes start as healthy.
 //!
-//! - A node that fails is avoided at once, for a time that doubles with each failure in a row. After that it competes again as
-//!   soon as it answers.
-//! - The client switches from a healthy node only to one that is clearly nearer, so two nodes at the same distance do not alternate.
-//! - A *round* of discovery is due at regular times, and when an avoided node may be tried again. It probes a bounded number of
-//!   nodes: the current one, the nearest, and the others in rotation. An address that has never answered is probed once per map.
+//! - A failed node is avoided for a time that doubles with each consecutive failure.
+//! - To prevent flapping, the client leaves a healthy node only for a clearly faster one.
+//! - Probes run periodically, and when an avoided node may be retried. Each round probes the current node, the nearest ones, and a
+//!   few others in rotation. An address that has never answered is probed only as often as the map is fetched.
 //!
-//! In a cluster of several cells the nearest node is still the best, since it forwards straight to the database's leader. But:
+//! Two more rules apply in a cluster of several cells (Raft groups), where any node forwards directly to a database's leader:
 //!
-//! - Among equally near nodes a replica wins. It can hold the databases of far cells, and a voter cannot.
-//! - A node that answers with a failure is avoided for that database only. The cause may be a remote cell that is down, and writes to
-//!   a nearby cell must not be rerouted because of that.
+//! - A replica is preferred to an equally near voter, because only replicas can hold the databases of other cells.
+//! - A node that returns an error is avoided only for that database, because the cause may be an outage of that database's cell.
 //!
-//! An address on the cluster's map may be valid only in another network. The client sends a request there only after a probe has
-//! confirmed the node and its cluster, and stops as soon as a probe finds a different one.
+//! An address in the map may be private to another network, and lead to the wrong host from here. So it is used only while probes
+//! show that it belongs to the expected node and cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,16 +156,16 @@ impl Candidate {
     }
 
     /// Whether the address was configured, or a probe has verified that it belongs to the node in the cluster map.
-    fn is_known(&self) -> bool {
+    fn is_verified(&self) -> bool {
         self.given || self.round_trip.is_some()
     }
 
-    pub(crate) fn is_fit(&self, now: Instant) -> bool {
+    pub(crate) fn is_healthy(&self, now: Instant) -> bool {
         self.answers && self.listed && !self.is_avoided(now)
     }
 
     /// Whether this address from the map has never answered, and was probed recently.
-    fn seems_wrong(&self, now: Instant, pause: Duration) -> bool {
+    fn should_skip_probe(&self, now: Instant, pause: Duration) -> bool {
         let never = !self.given && self.round_trip.is_none();
         never && self.probed.is_some_and(|probed| now < probed + pause)
     }
@@ -214,7 +212,7 @@ impl NodeSelection {
         }
         let others = self.candidates.iter();
         let others =
-            others.filter(|other| other.is_fit(now) && !other.is_avoided_for(database, now));
+            others.filter(|other| other.is_healthy(now) && !other.is_avoided_for(database, now));
         &others
             .min_by_key(|other| other.rank(now))
             .unwrap_or(current)
@@ -258,7 +256,7 @@ impl NodeSelection {
             penalties.retain(|_, other| Some(other.until) != first_end);
         }
         penalties.insert(database.to_owned(), penalty);
-        // Run discovery earlier, to find out whether the node itself is at fault.
+        // Probe sooner, to find out whether the node itself failed or only the database's cell.
         self.round_due = self.round_due.map(|due| due.min(until));
     }
 
@@ -288,14 +286,13 @@ impl NodeSelection {
         begins
     }
 
-    /// Begins a round.
     pub(crate) fn begin_round(&mut self, now: Instant) {
         self.round_began = Some(now);
         self.rounds_until_map = self.rounds_until_map.saturating_sub(1);
     }
 
     /// Returns the node to ask for the map, if this round fetches it.
-    pub(crate) fn map_from(&self) -> Option<NodeUrl> {
+    pub(crate) fn map_source(&self) -> Option<NodeUrl> {
         let missing = self.candidates.iter().any(|candidate| !candidate.listed);
         (self.rounds_until_map == 0 || missing).then(|| Arc::clone(self.current()))
     }
@@ -309,8 +306,8 @@ impl NodeSelection {
     /// Returns the nodes to probe in this round, the current one first.
     pub(crate) fn probes(&mut self, now: Instant) -> Vec<NodeUrl> {
         let pause = self.every * ROUNDS_PER_MAP;
-        let order =
-            (0..self.candidates.len()).filter(|at| !self.candidates[*at].seems_wrong(now, pause));
+        let order = (0..self.candidates.len())
+            .filter(|at| !self.candidates[*at].should_skip_probe(now, pause));
         let mut order: Vec<usize> = order.collect();
         order.sort_by_key(|at| (*at != self.current, self.candidates[*at].rank(now)));
         let (first, rest) = order.split_at(order.len().min(NEAREST_PROBED));
@@ -378,12 +375,12 @@ impl NodeSelection {
 
     /// Returns to the first given node if the current address is no longer verified.
     fn leave_unverified(&mut self) {
-        if !self.candidates[self.current].is_known() {
+        if !self.candidates[self.current].is_verified() {
             self.current = 0;
         }
     }
 
-    /// At `CANDIDATES_MAX`, evicts an unreachable or else the farthest candidate that is not among the first in the map.
+    /// If the list is full, evicts an unreachable or else the slowest node. The map's first `CANDIDATES_MAX` nodes are kept.
     fn make_room(&mut self, map: &ClusterMap) {
         if self.candidates.len() < CANDIDATES_MAX {
             return;
@@ -409,7 +406,7 @@ impl NodeSelection {
     }
 
     /// Records the result of a probe. `None` means that it failed.
-    pub(crate) fn probed(&mut self, url: &NodeUrl, result: Option<ProbeResult>) {
+    pub(crate) fn record_probe(&mut self, url: &NodeUrl, result: Option<ProbeResult>) {
         let cluster = self.cluster;
         let Some(candidate) = self.candidate(url) else {
             return;
@@ -452,12 +449,12 @@ impl NodeSelection {
             return;
         };
         let (held, found) = (&self.candidates[self.current], &self.candidates[best]);
-        if !found.is_fit(now) {
+        if !found.is_healthy(now) {
             return;
         }
         let far = held.round_trip.unwrap_or(Duration::MAX);
         let near = found.round_trip.unwrap_or(Duration::MAX);
-        if !held.is_fit(now)
+        if !held.is_healthy(now)
             || (self.has_cells && found.is_replica() && !held.is_replica())
             || (near.saturating_add(NEARER_BY) <= far && near <= far - far / NEARER_DIVISOR)
         {
@@ -467,7 +464,7 @@ impl NodeSelection {
 
     /// Returns the index of the best candidate.
     fn best(&self, now: Instant) -> Option<usize> {
-        let known = (0..self.candidates.len()).filter(|at| self.candidates[*at].is_known());
+        let known = (0..self.candidates.len()).filter(|at| self.candidates[*at].is_verified());
         let rank = |at: &usize| self.candidates[*at].rank(now);
         let nearest = known.clone().min_by_key(rank)?;
         let Some(near) = self.candidates[nearest]
@@ -476,12 +473,12 @@ impl NodeSelection {
         else {
             return Some(nearest);
         };
-        // Half the margin for switching away from the replica, so that the selection does not flap.
+        // Prefer a replica that is nearly as fast. The margin is half that for switching nodes, to prevent flapping.
         let as_near = near + NEARER_BY.max(near / NEARER_DIVISOR) / 2;
         let replicas = known.filter(|at| {
             let other = &self.candidates[*at];
             other.is_replica()
-                && other.is_fit(now)
+                && other.is_healthy(now)
                 && other.round_trip.is_some_and(|far| far <= as_near)
         });
         replicas.min_by_key(rank).or(Some(nearest))

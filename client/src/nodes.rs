@@ -164,7 +164,7 @@ impl Nodes {
                     region: candidate.region.as_ref().map(ToString::to_string),
                     role: candidate.role,
                     round_trip: candidate.round_trip,
-                    fit: candidate.is_fit(now),
+                    fit: candidate.is_healthy(now),
                     asked: candidate.url == asked,
                 };
                 let mut known: Vec<_> = nearest.selection().candidates.iter().map(seen).collect();

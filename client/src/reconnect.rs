@@ -1,9 +1,9 @@
-//! Connects a change stream or a WebSocket, and reconnects for as long as it is in use.
+//! Connects a change stream or a WebSocket, and reconnects with backoff for as long as it is in use.
 //!
-//! An *outage* begins when a connection fails, and ends when a later one makes progress or stays up. So a node that keeps accepting
-//! and then failing is not retried in a tight loop, and does not look like an idle database.
+//! The backoff is reset only when a new connection makes progress or stays up for a while. Otherwise a node that accepts connections
+//! and drops them would be retried in a tight loop, and the user would not be notified of the outage.
 //!
-//! Only the first connection has a deadline, so that a wrong URL is an error. Later outages are reported, and retried forever.
+//! The first connection has a deadline, so that a wrong URL gives an error. Later outages are reported and retried forever.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ use crate::error::Error;
 use crate::node_selection::NodeUrl;
 use crate::nodes::Fault;
 use crate::target::Target;
-use crate::transport::{Call, UNTRUSTED, failure, retry_after};
+use crate::transport::{Call, UNTRUSTED, parse_error, retry_after};
 
 /// Nodes send a heartbeat every 15 s. A connection that is silent for this long is dead.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(40);
-/// An outage is reported after this time, or after the client's deadline if that is shorter. An election takes less.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
+/// An outage is reported after this time (longer than a Raft election), or after the client's deadline if that is shorter.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a connection has ended, or was not made.
@@ -37,7 +37,7 @@ pub(crate) enum Disconnect {
 
 impl Disconnect {
     pub(crate) fn silence() -> Self {
-        Self::Cut(format!("nothing came for {SILENCE_MAX:?}"))
+        Self::Cut(format!("nothing came for {IDLE_TIMEOUT:?}"))
     }
 
     pub(crate) fn closed() -> Self {
@@ -56,7 +56,7 @@ impl Disconnect {
 /// The outcome of [`Reconnect::connect`].
 pub(crate) enum Connected {
     Yes(Response),
-    /// The outage has become long. The caller reports this text, and calls again.
+    /// Still disconnected after the reporting delay. The caller reports this reason to the user, and calls `connect` again.
     NotYet(String),
 }
 
@@ -132,7 +132,7 @@ impl Reconnect {
             self.attempt = None;
             match outcome {
                 Ok(response) => return Ok(Connected::Yes(response)),
-                Err(broken) => self.record_break(broken)?,
+                Err(broken) => self.on_disconnect(broken)?,
             }
         }
     }
@@ -147,7 +147,7 @@ impl Reconnect {
         }
     }
 
-    /// Records that the node has lost contact with its source. Returns whether the user still has to be notified.
+    /// Records that the node has lost its upstream connection, so its data is stale. Returns whether to notify the user.
     pub(crate) fn record_stale(&mut self) -> bool {
         self.give_up_at = None;
         !std::mem::replace(&mut self.is_reported, true)
@@ -158,7 +158,7 @@ impl Reconnect {
     }
 
     /// Records the end of a try or a connection. Fails if no further try is to be made.
-    pub(crate) fn record_break(&mut self, broken: Disconnect) -> Result<(), Error> {
+    pub(crate) fn on_disconnect(&mut self, broken: Disconnect) -> Result<(), Error> {
         let (client, node) = (self.target.client(), &self.node);
         let (error, fault) = match broken {
             Disconnect::Cut(reason) => {
@@ -182,7 +182,7 @@ impl Reconnect {
         let (min, max) = client.backoff();
         let grown = min.saturating_mul(1 << (outage.failures / nodes).min(20));
         let jittered = grown.min(max).mul_f64(0.5 + client.jitter() / 2.0);
-        outage.pause = jittered.max(retry_after(&error).min(SILENCE_MAX));
+        outage.pause = jittered.max(retry_after(&error).min(IDLE_TIMEOUT));
         if let Some(deadline) = self.give_up_at
             && (Instant::now() >= deadline || outage.untrusted >= nodes)
         {
@@ -218,12 +218,14 @@ async fn attempt(
         }
         let headers = response.headers().clone();
         let body = client.read(response).await.unwrap_or_default();
-        Err(Disconnect::Failed(failure(&call, status, &headers, &body)))
+        Err(Disconnect::Failed(parse_error(
+            &call, status, &headers, &body,
+        )))
     };
     tokio::select! {
         outcome = exchange => outcome,
         () = client.until_dead(&node) => Err(Disconnect::Cut("the node gives no sign of life".to_owned())),
-        () = sleep(SILENCE_MAX) => Err(Disconnect::silence()),
+        () = sleep(IDLE_TIMEOUT) => Err(Disconnect::silence()),
     }
 }
 

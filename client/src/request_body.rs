@@ -1,7 +1,6 @@
-//! A request body that tracks whether all of it was passed to the connection.
+//! A request body that tracks whether it was sent completely.
 //!
-//! A node runs no request whose body is incomplete. So a try that fails before that point has had no effect, whether it
-//! was still connecting or a proxy cut it off.
+//! A node never executes a request with an incomplete body. So an attempt that fails while bytes are unsent had no effect.
 
 use std::io;
 use std::pin::Pin;

@@ -67,7 +67,7 @@ struct Row<'a> {
 
 impl Row<'_> {
     /// The only column.
-    fn only(mut self) -> Result<Field, RowError> {
+    fn only_column(mut self) -> Result<Field, RowError> {
         match (self.values.pop(), self.values.len()) {
             (Some(value), 0) => Ok(Field(value)),
             _ => Err(RowError(format!(
@@ -81,7 +81,7 @@ impl Row<'_> {
 macro_rules! by_only_column {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
-            self.only()?.$method(visitor)
+            self.only_column()?.$method(visitor)
         }
     )*};
 }
@@ -161,7 +161,8 @@ impl<'de> Deserializer<'de> for Row<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, RowError> {
-        self.only()?.deserialize_enum(name, variants, visitor)
+        self.only_column()?
+            .deserialize_enum(name, variants, visitor)
     }
 
     // `()` accepts any row.
@@ -178,7 +179,7 @@ impl<'de> Deserializer<'de> for Row<'_> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
-        self.only()?.deserialize_any(visitor)
+        self.only_column()?.deserialize_any(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {

@@ -1,4 +1,4 @@
-//! Sessions: requests that each see at least what the earlier ones saw.
+//! Sessions, which give read-your-writes and monotonic reads across nodes.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::target::Target;
 use crate::transaction::Transaction;
 use crate::watch::{SharedSocket, Watch};
 
-/// A chain of requests to one database, each carrying the newest bookmark of those before it: it reads
-/// its own writes and never goes back in time, at whatever node each request arrives.
+/// A sequence of requests to one database with read-your-writes and monotonic reads, on any node. Each request carries the newest
+/// bookmark (database version) that the session has seen.
 ///
-/// Clones share the chain. Requests may run at the same time; their answers may arrive in any order.
+/// Clones share the bookmark. Requests may run at the same time; their answers may arrive in any order.
 ///
 /// ```no_run
 /// # async fn example(database: tidemark_client::Database) -> Result<(), tidemark_client::Error> {
@@ -98,8 +98,8 @@ impl Session {
         }
     }
 
-    /// Makes a live query. Its answers include what this session has written and read. All watches of a session share one
-    /// socket. As in a batch, only the statement of a [`Query`] counts, and not its options.
+    /// Creates a live query, whose results are at least as new as this session's reads and writes. All live queries of a session
+    /// share one WebSocket. The options of a [`Query`] are ignored.
     pub fn watch(&self, query: impl Into<Statement>) -> Watch {
         Watch::new(Arc::clone(&self.socket), query.into(), None)
     }

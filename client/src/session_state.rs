@@ -11,7 +11,7 @@ pub enum SessionStart {
     Unconstrained,
     /// Everything committed so far: the first request goes to the primary.
     Primary,
-    /// Not before this state: the bookmark of an earlier session, perhaps another process's.
+    /// At least as new as this bookmark, taken from an earlier session, possibly in another process.
     Bookmark(String),
 }
 
@@ -25,8 +25,8 @@ pub(crate) struct SessionState {
 
 impl SessionState {
     pub(crate) fn new(start: SessionStart) -> Self {
-        // An invalid bookmark could compare greater than all real ones, and never be replaced. So it is not stored as the newest, and
-        // is only sent for the server to validate, until the first response.
+        // Bookmarks are compared as text, so a malformed one could sort above all real ones and never be replaced. Keep it out of
+        // `newest`. The first request still sends it, and the server validates it.
         let newest = match &start {
             SessionStart::Bookmark(text) if text.parse::<Bookmark>().is_ok() => Some(text.clone()),
             SessionStart::Bookmark(_) | SessionStart::Unconstrained | SessionStart::Primary => None,

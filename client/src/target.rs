@@ -1,4 +1,4 @@
-//! Where the statements of a database or a session go, and how they become a request.
+//! Builds and sends the HTTP requests for the statements of a database or session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tidemark_protocol::headers::{BOOKMARK, DELIVERED, ON_MISS, READ, REPEATED, S
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
 use crate::answer::{Answers, StatementResult};
-use crate::answer_stream::{self, AnswerStream, BEGINNING_BYTES};
+use crate::answer_stream::{self, AnswerStream, PREFIX_BYTES};
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::session_state::SessionState;
@@ -30,7 +30,7 @@ pub(crate) struct Options {
     pub(crate) request: Option<RequestId>,
 }
 
-/// A database, within a session or not.
+/// The destination of statements: a client, a database, and optionally a session.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     client: Client,
@@ -102,7 +102,7 @@ impl Target {
         statements: &[Statement],
         options: &Options,
     ) -> Result<AnswerStream, Error> {
-        let (request, mut reply) = self.send(statements, options, BEGINNING_BYTES).await?;
+        let (request, mut reply) = self.send(statements, options, PREFIX_BYTES).await?;
         let rest = reply.rest.take().map(|rest| {
             let left = self.client.answer_bytes_max() - reply.body().len();
             let wait = options.deadline.unwrap_or_else(|| self.client.deadline());

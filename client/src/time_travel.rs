@@ -6,7 +6,7 @@ use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
 
-use crate::admin::if_too_old;
+use crate::admin::explain_old_node;
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::{Call, Effect};
@@ -29,7 +29,7 @@ struct BookmarkBody {
 impl Client {
     /// Returns the bookmark of the newest acknowledged state of a database.
     pub async fn current_bookmark(&self, name_or_uuid: &str) -> Result<Bookmark, Error> {
-        let call = self.time_travel(name_or_uuid, "bookmark")?;
+        let call = self.history_call(name_or_uuid, "bookmark")?;
         let BookmarkBody { bookmark } = self.call(&call).await?.result()?;
         Ok(bookmark)
     }
@@ -53,7 +53,7 @@ impl Client {
         if let Moment::Bookmark(bookmark) = moment {
             return Ok(bookmark);
         }
-        let call = self.time_travel(name_or_uuid, &format!("bookmark?{}", parameter(moment)))?;
+        let call = self.history_call(name_or_uuid, &format!("bookmark?{}", parameter(moment)))?;
         let BookmarkBody { bookmark } = self.call(&call).await?.result()?;
         Ok(bookmark)
     }
@@ -66,7 +66,7 @@ impl Client {
     ) -> Result<Vec<HistoryEntry>, Error> {
         let mut route = format!("history?limit={}&schema={}", query.limit, query.schema_only);
         route.extend(query.until.map(|until| format!("&{}", parameter(until))));
-        let mut call = self.time_travel(name_or_uuid, &route)?;
+        let mut call = self.history_call(name_or_uuid, &route)?;
         call.deadline = DEADLINE_MAX;
         self.call(&call).await?.result()
     }
@@ -84,7 +84,7 @@ impl Client {
         }
 
         let route = format!("preview?{}", parameter(to.into()));
-        let mut call = self.time_travel(name_or_uuid, &route)?;
+        let mut call = self.history_call(name_or_uuid, &route)?;
         call.deadline = LONG_WORK_MAX;
         let preview: Preview = self.call(&call).await?.result()?;
         Ok(preview.differences)
@@ -107,7 +107,7 @@ impl Client {
     ) -> Result<Restored, Error> {
         let route = format!("restore_if?{}&if_bookmark={newest}", parameter(to.into()));
         let restored = self.restore(name_or_uuid, &route).await;
-        restored.map_err(|it| if_too_old(it, "restore under a condition"))
+        restored.map_err(|it| explain_old_node(it, "restore under a condition"))
     }
 
     async fn restore(&self, database: &str, route: &str) -> Result<Restored, Error> {
@@ -115,14 +115,14 @@ impl Client {
             method: Method::POST,
             effect: Effect::Possible,
             deadline: LONG_WORK_MAX,
-            ..self.time_travel(database, route)?
+            ..self.history_call(database, route)?
         };
         self.call(&call).await?.result()
     }
 
-    fn time_travel(&self, database: &str, route: &str) -> Result<Call, Error> {
+    fn history_call(&self, database: &str, route: &str) -> Result<Call, Error> {
         let path = self.database_path(database, Some(&format!("time_travel/{route}")))?;
-        Ok(self.plain(Method::GET, path, Effect::None))
+        Ok(self.new_call(Method::GET, path, Effect::None))
     }
 }
 

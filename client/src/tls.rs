@@ -18,8 +18,8 @@ pub(crate) enum SystemRoots {
     None,
 }
 
-/// Builds a client that trusts `roots`, or else the system's authorities. Reading those takes some milliseconds, and there may be
-/// none. That is an error only if they are certainly needed.
+/// Builds an HTTP client that trusts `roots`, or else the system's root certificates. Those take milliseconds to load, so `need`
+/// decides whether they are loaded, and whether their absence is an error.
 pub(crate) fn build(
     http: impl Fn() -> ClientBuilder,
     roots: Option<&[u8]>,

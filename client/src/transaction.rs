@@ -1,7 +1,7 @@
 //! Interactive transactions, which stay open between requests.
 //!
-//! They use the protocol of libSQL's clients: a stream whose baton names the transaction. Each baton is valid for one request. So a
-//! retry runs nothing twice, and a repeated COMMIT gets the outcome of the first.
+//! They use Hrana, libSQL's HTTP protocol. Each response has a single-use token (the baton) that the next request must send. So a
+//! retried statement does not run twice, and a retried COMMIT returns the original outcome.
 
 use serde_json::{Value as Json, json};
 use tidemark_protocol::{Statement, Value};
@@ -14,7 +14,7 @@ use crate::target::Target;
 /// A transaction that stays open between requests: its reads stay valid until it ends.
 ///
 /// It holds the database's write lock, so keep it short: it is rolled back if it idles for 5 s while other writers wait. Where the
-/// statements are known beforehand, [`Session::batch`] is faster and keeps nobody waiting.
+/// statements are known beforehand, [`Session::batch`] is faster and holds no lock between requests.
 ///
 /// Dropping it before [`Transaction::commit`] rolls it back.
 ///

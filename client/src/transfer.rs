@@ -38,7 +38,7 @@ pub enum ImportRequest<'a> {
     Ingest {
         /// The MD5 of the file, in hexadecimal.
         etag: &'a str,
-        /// The `filename` of the report that had the link.
+        /// The `filename` from the response to `Init`.
         filename: Option<&'a str>,
     },
     /// Asks whether the import has ended.
@@ -103,7 +103,7 @@ pub enum JobStatus {
 impl NodeClient {
     /// Sends one request of an import. If all of its requests have the same `id`, the import runs at most once.
     ///
-    /// Ten minutes after a try that may have started the import, only polls are still sent under its `id`.
+    /// That guarantee ends ten minutes after an attempt that may have started the import. The client then sends only polls for `id`.
     pub async fn import(
         &self,
         database: &str,

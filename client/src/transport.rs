@@ -1,21 +1,18 @@
-//! Sends one call, with retries, and decides what each failed try means.
+//! Sends an HTTP call with retries, and tracks whether it may have taken effect.
 //!
-//! 1. [`Client::call`] sends the call under one request id to the preferred node.
-//! 2. A try that fails becomes a [`FailedAttempt`]: it records whether the request was sent, and whether it may have taken
-//!    effect.
-//! 3. A retryable failure is retried until the deadline. If the connection was refused or the node is unavailable, the next node
-//!    is asked at once. Otherwise, and once all nodes were asked, the client waits for a growing, jittered pause, and at least
-//!    for `Retry-After`. The last node that answered is asked first next time.
-//! 4. The final failure is returned as an [`Error`].
+//! 1. [`Client::call`] sends the call to the preferred node. All attempts share one request id, by which the server deduplicates.
+//! 2. Each failure becomes a [`FailedAttempt`], which records whether the request was sent and may have taken effect.
+//! 3. Retryable failures are retried until the deadline. If a node is unreachable or unavailable, the next is tried at once.
+//!    Otherwise, or after all nodes were tried, the client backs off with jitter, for at least `Retry-After`.
+//! 4. The last failure is returned as an [`Error`].
 //!
-//! Invariant: once an attempt's outcome is unknown, only a success resolves it. A later error proves nothing about that attempt, so
-//! the call stays [`Error::Unknown`]. So does a call that is too old for the cluster to deduplicate.
+//! If an attempt may have taken effect, only a successful retry settles its outcome. If all retries fail, or the request becomes too
+//! old to be deduplicated, the call returns [`Error::Unknown`].
 //!
-//! The session records the bookmark as soon as the response headers arrive. A truncated or oversized body loses the rows, but never
-//! the bookmark.
+//! A 5xx response without the `tidemark-failure` header or a Tidemark error code (79xx) comes from a proxy. The request may still
+//! have reached a node, so its outcome is unknown.
 //!
-//! A 5xx without `tidemark-failure` comes from a proxy, and does not prove that nothing happened. If the header was lost, an
-//! error code of 79xx still identifies a node's own failure.
+//! The session's bookmark is updated from the response headers, so it advances even if the body is truncated or too large.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -36,20 +33,20 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::answer_body::{AnswerBody, ENCODING};
 use crate::client::Client;
 use crate::error::Error;
-use crate::in_doubt::Tries;
+use crate::in_doubt::Attempts;
 use crate::node_selection::NodeUrl;
 use crate::nodes::Fault;
 use crate::request_body::RequestBody;
 use crate::session_state::SessionState;
 
 /// No attempt starts with less time left than this: it would probably time out with an unknown outcome.
-const TRY_MIN: Duration = Duration::from_millis(20);
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(20);
 /// The server gets a deadline 10% shorter than the client's, so that its response arrives in time. This caps that margin.
-const ANSWER_TRIP_MAX: Duration = Duration::from_millis(500);
+const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(500);
 /// Tidemark's own error codes. Each maps to one `FailureKind`.
 const OWN_CODES: RangeInclusive<u32> = 7900..=7999;
 /// The most characters of a proxy's error page that an error message quotes.
-const FOREIGN_TEXT_MAX: usize = 200;
+const PROXY_TEXT_MAX: usize = 200;
 /// rustls reports an untrusted certificate with these words.
 pub(crate) const UNTRUSTED: &str = "invalid peer certificate";
 
@@ -79,8 +76,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Whether the node gets no deadline, and works for as long as it makes progress. One attempt may then take the call's whole
-    /// time, but none starts after [`DEADLINE_MAX`].
+    /// Whether this is a long-running call, for which no deadline is sent to the node. A single attempt may use the call's whole
+    /// timeout, but no retry starts after [`DEADLINE_MAX`].
     fn is_open_ended(&self) -> bool {
         self.deadline > DEADLINE_MAX
     }
@@ -120,7 +117,7 @@ impl Reply {
         &self.body
     }
 
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub(crate) fn bookmark(&self) -> Option<&str> {
         bookmark(&self.headers)
     }
@@ -180,19 +177,19 @@ impl Client {
     /// Makes the call, within its deadline.
     pub(crate) async fn call(&self, call: &Call) -> Result<Reply, Error> {
         let mut tries = self.tries(call.request);
-        let reply = self.call_after(call, &mut tries).await?;
+        let reply = self.call_tracked(call, &mut tries).await?;
         tries.settle();
         Ok(reply)
     }
 
     /// Like [`Self::call`], but the caller inspects the response and decides whether the outcome is known.
-    pub(crate) async fn call_after(
+    pub(crate) async fn call_tracked(
         &self,
         call: &Call,
-        tries: &mut Tries<'_>,
+        tries: &mut Attempts<'_>,
     ) -> Result<Reply, Error> {
         let until = Instant::now() + call.deadline.min(DEADLINE_MAX);
-        let can_retry = |wait| Instant::now() + wait + TRY_MIN < until;
+        let can_retry = |wait| Instant::now() + wait + ATTEMPT_TIME_MIN < until;
         let (wait_min, wait_max) = self.backoff();
         let mut waits = ExponentialBuilder::default()
             .with_min_delay(wait_min)
@@ -276,7 +273,7 @@ impl Client {
         until: Instant,
         attempts: u32,
         retry: Option<Retry>,
-        tries: &mut Tries<'_>,
+        tries: &mut Attempts<'_>,
     ) -> Result<Reply, FailedAttempt> {
         let node = self.nodes().preferred_for(call.database());
         let left = match call.is_open_ended() {
@@ -353,12 +350,12 @@ impl Client {
                 }
                 Ok((body, _)) => Err(failed(
                     Delivery::Answered,
-                    failure(call, status, &headers, &body),
+                    parse_error(call, status, &headers, &body),
                 )),
                 // The status and headers classify the failure. Only its message was lost.
                 Err(_) if !status.is_success() => Err(failed(
                     Delivery::Answered,
-                    failure(call, status, &headers, &[]),
+                    parse_error(call, status, &headers, &[]),
                 )),
                 Err(ReadError::Broken(reason)) => Err(lost(reason)),
                 Err(ReadError::TooLong { max }) => Err(failed(
@@ -396,7 +393,7 @@ impl Client {
         retry: Option<Retry>,
     ) -> reqwest::RequestBuilder {
         let for_node = left
-            .saturating_sub((left / 10).min(ANSWER_TRIP_MAX))
+            .saturating_sub((left / 10).min(DEADLINE_MARGIN_MAX))
             .min(DEADLINE_MAX);
         let deadline_ms = for_node.as_millis().max(1);
         let mut request = self
@@ -461,7 +458,12 @@ pub(crate) enum ReadError {
 }
 
 /// Converts a non-2xx response to an error.
-pub(crate) fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
+pub(crate) fn parse_error(
+    call: &Call,
+    status: StatusCode,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Error {
     #[derive(Deserialize)]
     struct Envelope {
         #[serde(default)]
@@ -490,7 +492,7 @@ pub(crate) fn failure(call: &Call, status: StatusCode, headers: &HeaderMap, body
         (None, _) => {
             let text: String = String::from_utf8_lossy(body)
                 .chars()
-                .take(FOREIGN_TEXT_MAX)
+                .take(PROXY_TEXT_MAX)
                 .collect();
             (
                 None,
@@ -553,7 +555,7 @@ fn kind_of_status(status: StatusCode) -> Option<FailureKind> {
         StatusCode::TOO_MANY_REQUESTS => Some(FailureKind::Overloaded),
         // A node reports an unknown outcome as 424 Failed Dependency.
         StatusCode::REQUEST_TIMEOUT | StatusCode::FAILED_DEPENDENCY => None,
-        // A proxy gives these answers instead of forwarding.
+        // A proxy returns these statuses without forwarding the request, so it had no effect.
         StatusCode::NOT_IMPLEMENTED
         | StatusCode::HTTP_VERSION_NOT_SUPPORTED
         | StatusCode::NETWORK_AUTHENTICATION_REQUIRED => Some(FailureKind::BadRequest),

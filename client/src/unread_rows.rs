@@ -29,7 +29,7 @@ pub struct UnreadResult {
     pub columns: Vec<String>,
     /// The execution metadata.
     pub meta: Meta,
-    /// The state that was read or written.
+    /// The bookmark of the database state that was read or written.
     pub bookmark: Option<String>,
     /// The rows as JSON arrays with commas between them.
     rows: Bytes,
@@ -79,7 +79,7 @@ impl UnreadResult {
             serde_json::from_slice(answer).map_err(|error| Error::decode(error.to_string()))?;
         let result = |StatementResult { results, meta }| {
             let (columns, rows) = match results {
-                Some(ColumnsAndRows { columns, rows }) => (columns, inside(rows)?),
+                Some(ColumnsAndRows { columns, rows }) => (columns, strip_brackets(rows)?),
                 None => (Vec::new(), ""),
             };
             Ok(Self {
@@ -94,7 +94,7 @@ impl UnreadResult {
 }
 
 /// Returns the text between the brackets of a JSON array.
-fn inside(list: &RawValue) -> Result<&str, Error> {
+fn strip_brackets(list: &RawValue) -> Result<&str, Error> {
     let text = list.get();
     text.strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'))

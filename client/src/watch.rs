@@ -1,10 +1,10 @@
-//! Live queries.
+//! Live queries (watches), whose results the server pushes whenever they change.
 //!
-//! The watches of a session share one socket, which a task owns (`socket`). The task keeps the newest answer of each watch in a
-//! [`Latest`]. So nothing queues, and a watch that is not polled blocks no other.
+//! All watches of a session share one WebSocket, run by a task in `socket`. The task stores only the newest result of each watch, in
+//! a [`Latest`], so a slow reader builds no queue and blocks no other watch.
 //!
-//! A watch holds a new answer back until it is valid at the session's bookmark. It takes that bookmark once, when it finds the
-//! answer. Otherwise a session that writes all the time would never see one.
+//! For read-your-writes, a new result is withheld until it is valid at the session's bookmark. That bookmark is read once, when the
+//! result is first seen. Otherwise a session that writes constantly would never get a result.
 
 mod socket;
 mod watches;
@@ -131,7 +131,7 @@ impl Watch {
         });
         let reader = Reader {
             source: Arc::clone(&source),
-            given: LastItem::Nothing,
+            last_item: LastItem::Nothing,
         };
         let events = stream::unfold(reader, |mut reader| async move {
             Some((reader.next().await?, reader))
@@ -149,8 +149,8 @@ impl Watch {
         Self::new(socket, self.source.statement.clone(), Some(interval))
     }
 
-    /// Waits until the answer includes all that the session has written and read, and returns it even if it has not changed.
-    /// It takes no item from the stream. It fails after the client's deadline, and for a watch with an interval.
+    /// Waits until the result is at least as new as the session's reads and writes, and returns it even if unchanged. Consumes no
+    /// stream item. Fails after the client's deadline, or at once if the watch runs at an interval.
     pub async fn reach(&mut self) -> Result<LiveAnswer, Error> {
         let Source { socket, every, .. } = &*self.source;
         if every.is_some() {
@@ -249,19 +249,19 @@ enum LastItem {
 
 struct Reader {
     source: Arc<Source>,
-    given: LastItem,
+    last_item: LastItem,
 }
 
 impl Reader {
     async fn next(&mut self) -> Option<Item> {
-        if self.given == LastItem::End {
+        if self.last_item == LastItem::End {
             return None;
         }
-        let (given, item) = self
+        let (last_item, item) = self
             .wait()
             .await
             .unwrap_or_else(|error| (LastItem::End, Err(error)));
-        self.given = given;
+        self.last_item = last_item;
         Some(item)
     }
 
@@ -283,13 +283,13 @@ impl Reader {
         wanted: &mut Option<Bookmark>,
     ) -> Result<Option<(LastItem, Item)>, Error> {
         latest.end.clone().map_or(Ok(()), Err)?;
-        let (given, was_stale) = match self.given {
+        let (last_item, was_stale) = match self.last_item {
             LastItem::Answer(etag) => (Some(etag), false),
             LastItem::Stale(etag) => (etag, true),
             LastItem::Nothing | LastItem::End => (None, false),
         };
         let has_recovered = was_stale && latest.stale.is_none();
-        let is_new = has_recovered || latest.answer.as_ref().map(|(etag, _)| *etag) != given;
+        let is_new = has_recovered || latest.answer.as_ref().map(|(etag, _)| *etag) != last_item;
         let follows = is_new && self.source.every.is_none();
         *wanted = wanted
             .or_else(|| self.source.socket.state.bookmark())
@@ -301,7 +301,7 @@ impl Reader {
             )));
         }
         let reason = latest.stale.clone().filter(|_| !was_stale);
-        Ok(reason.map(|reason| (LastItem::Stale(given), Ok(WatchEvent::Stale(reason)))))
+        Ok(reason.map(|reason| (LastItem::Stale(last_item), Ok(WatchEvent::Stale(reason)))))
     }
 }
 

@@ -1,13 +1,13 @@
 //! Corrupts random bytes on an emulated link.
 //!
-//! TCP's 16-bit checksum misses some corruption, and all that a network card or a middlebox causes outside the checksum's protection.
-//! The endpoints must detect it themselves.
+//! This tests that the endpoints detect corruption themselves. They cannot rely on TCP: its checksum has only 16 bits, and a faulty
+//! network card or middlebox can bypass it.
 
 use std::num::NonZeroU64;
 
 /// Chooses and corrupts random bytes of a stream.
 #[derive(Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruptor {
     /// The average distance between two corrupted bytes. `None`: no byte is corrupted.
     every: Option<NonZeroU64>,
     /// The number of bytes until the next corrupted one.
@@ -17,7 +17,7 @@ pub(crate) struct Damage {
     random: fastrand::Rng,
 }
 
-impl Damage {
+impl Corruptor {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             every: None,
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn one_byte_in_so_many_is_damaged_however_they_come_and_the_seed_says_which() {
         let of = |seed, piece: usize| {
-            let mut damage = Damage::new(seed);
+            let mut damage = Corruptor::new(seed);
             damage.set_every(NonZeroU64::new(1000));
             let mut bytes = vec![7; 1_000_000];
             bytes
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn nothing_is_damaged_before_it_is_asked_for_and_after() {
-        let mut damage = Damage::new(1);
+        let mut damage = Corruptor::new(1);
         let mut bytes = [7; 64];
         damage.corrupt(&mut bytes);
         damage.set_every(NonZeroU64::new(4));

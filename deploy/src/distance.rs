@@ -1,4 +1,4 @@
-//! How far D1's regions are from each other: round-trip times that were measured and published.
+//! The network round-trip times between the regions of Cloudflare D1, used to emulate WAN latency.
 //!
 //! Source: Microsoft, "Azure network round-trip latency statistics", median (P50) of the 30 days that ended on 19 June 2024,
 //! <https://learn.microsoft.com/azure/networking/azure-network-latency>, from the first region to the second. Each of D1's regions is

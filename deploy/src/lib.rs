@@ -1,8 +1,8 @@
 //! WAN emulation for Tidemark.
 //!
 //! A [`Relay`] sits between two nodes on one machine, and adds the latency of a link between continents. `tidemark dev` puts one
-//! before the upstream of each replica, and the end-to-end tests cut and heal them. [`Wan`] runs many relays as a service
-//! (`tidemark wan`), with the delays of [`distance`] and an HTTP API to change them. It connects the containers of
+//! between each replica and its primary, and the end-to-end tests use relays to create network partitions. [`Wan`] runs many relays
+//! as a service (`tidemark wan`), with the delays of [`distance`] and an HTTP API to change them. It connects the containers of
 //! `docker-compose.yml`, which is in this folder with the other deployment files.
 
 mod damage;

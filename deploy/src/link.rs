@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::damage::Damage;
+use crate::damage::Corruptor;
 
 /// The delay, jitter and bandwidth of a link. Both directions of a relay use the same values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,7 +47,7 @@ pub enum Direction {
 #[derive(Debug)]
 pub(crate) struct Lane {
     schedule: Mutex<Schedule>,
-    damage: Mutex<Damage>,
+    damage: Mutex<Corruptor>,
     cut: watch::Sender<bool>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Lane {
 struct Schedule {
     link: Link,
     /// When the link will have finished sending all queued bytes.
-    wire_free: Instant,
+    busy_until: Instant,
     random: fastrand::Rng,
 }
 
@@ -63,12 +63,12 @@ impl Lane {
     pub(crate) fn new(link: Link, seed: u64) -> Self {
         let schedule = Schedule {
             link,
-            wire_free: Instant::now(),
+            busy_until: Instant::now(),
             random: fastrand::Rng::with_seed(seed),
         };
         Self {
             schedule: Mutex::new(schedule),
-            damage: Mutex::new(Damage::new(seed)),
+            damage: Mutex::new(Corruptor::new(seed)),
             cut: watch::Sender::new(false),
         }
     }
@@ -82,7 +82,7 @@ impl Lane {
     }
 
     /// Locks and returns the byte corruption state of this direction.
-    pub(crate) fn damage(&self) -> parking_lot::MutexGuard<'_, Damage> {
+    pub(crate) fn damage(&self) -> parking_lot::MutexGuard<'_, Corruptor> {
         self.damage.lock()
     }
 
@@ -95,7 +95,7 @@ impl Lane {
     }
 
     /// Returns the arrival time of a chunk of `bytes` bytes that is sent at `sent`.
-    pub(crate) fn arrival(&self, sent: Instant, bytes: usize) -> Instant {
+    pub(crate) fn schedule_arrival(&self, sent: Instant, bytes: usize) -> Instant {
         let mut schedule = self.schedule();
         let Link {
             delay,
@@ -106,8 +106,8 @@ impl Lane {
             None => sent,
             Some(rate) => {
                 let wire_time = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
-                schedule.wire_free = schedule.wire_free.max(sent) + wire_time;
-                schedule.wire_free
+                schedule.busy_until = schedule.busy_until.max(sent) + wire_time;
+                schedule.busy_until
             }
         };
         gone + delay + jitter.mul_f64(schedule.random.f64())
@@ -137,7 +137,7 @@ mod tests {
         let draw = |seed| {
             let lane = Lane::new(link, seed);
             (0..1000)
-                .map(|_| lane.arrival(sent, 1) - sent)
+                .map(|_| lane.schedule_arrival(sent, 1) - sent)
                 .collect::<Vec<_>>()
         };
         let first = draw(7);
@@ -166,9 +166,18 @@ mod tests {
             1,
         );
         let sent = Instant::now();
-        assert_eq!(lane.arrival(sent, 500) - sent, Duration::from_millis(500));
-        assert_eq!(lane.arrival(sent, 500) - sent, Duration::from_millis(1000));
+        assert_eq!(
+            lane.schedule_arrival(sent, 500) - sent,
+            Duration::from_millis(500)
+        );
+        assert_eq!(
+            lane.schedule_arrival(sent, 500) - sent,
+            Duration::from_millis(1000)
+        );
         let later = sent + Duration::from_secs(9);
-        assert_eq!(lane.arrival(later, 500) - later, Duration::from_millis(500));
+        assert_eq!(
+            lane.schedule_arrival(later, 500) - later,
+            Duration::from_millis(500)
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! One direction of one connection: forwards bytes with a delay.
 //!
 //! The end of the stream is delayed like the bytes, so a peer sees a closed connection only after the delay, and not while the link
-//! is cut. Memory is bounded by [`HELD_BYTES_MAX`]: with that much in flight the source is not read, and TCP applies backpressure.
+//! is cut. Memory is bounded by [`IN_FLIGHT_BYTES_MAX`]: with that much in flight the source is not read, and TCP applies backpressure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::link::Lane;
 
 /// The limit on bytes in flight per direction of a connection: 180 Mbit/s at a round trip of 180 ms.
-const HELD_BYTES_MAX: usize = 4 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// The size limit of one read. Each read becomes a chunk with its own arrival time.
 const CHUNK_BYTES: usize = 16 << 10;
 /// The limit on chunks in flight, however small they are.
-const HELD_CHUNKS_MAX: usize = 16 << 10;
+const IN_FLIGHT_CHUNKS_MAX: usize = 16 << 10;
 
 /// Bytes in flight, with their arrival time. An empty chunk marks the end of the stream.
 struct Chunk {
@@ -34,8 +34,8 @@ pub(crate) async fn pipe(
     established: Instant,
     delivered: &AtomicU64,
 ) -> std::io::Result<()> {
-    let permits = Arc::new(Semaphore::new(HELD_BYTES_MAX));
-    let (chunks, held) = mpsc::channel(HELD_CHUNKS_MAX);
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
+    let (chunks, held) = mpsc::channel(IN_FLIGHT_CHUNKS_MAX);
     let receive = async {
         receive(source, lane, established, chunks, &permits).await;
         Ok(())
@@ -58,12 +58,12 @@ async fn receive(
         let ended = !matches!(source.read_buf(&mut buffer).await, Ok(1..));
         lane.damage().corrupt(&mut buffer);
         let sent = Instant::now().max(established);
-        last = lane.arrival(sent, buffer.len()).max(last);
+        last = lane.schedule_arrival(sent, buffer.len()).max(last);
         let size = u32::try_from(buffer.len()).expect("at most CHUNK_BYTES were read");
         let Ok(permit) = permits.acquire_many(size).await else {
             return;
         };
-        permit.forget(); // given back by `give`, when the bytes have left
+        permit.forget(); // returned by `deliver`, when the bytes have left
         let chunk = Chunk {
             bytes: buffer.freeze(),
             arrival: last,

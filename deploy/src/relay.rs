@@ -1,4 +1,4 @@
-//! A TCP relay that emulates a long-distance link: delay, jitter, bandwidth, corruption, and cuts that can be healed.
+//! A TCP relay that emulates a long-distance link: delay, jitter, bandwidth, corruption, and temporary partitions (*cuts*).
 //!
 //! 1. The relay accepts a connection, and opens one to the target.
 //! 2. Each direction is a [`pipe`](crate::pipe): each chunk gets an arrival time when it is read, and is written at that time, in order.

@@ -1,8 +1,8 @@
-//! Relays as a service: emulates every link between the regions of a cluster on one machine, controlled over HTTP.
+//! Emulates the network of a multi-region cluster on one machine, with one TCP relay per link and an HTTP control API.
 //!
 //! 1. [`WanConfig`] lists the links, each with its listen address, its target and its two regions.
 //! 2. [`Wan::start`] starts a [`Relay`] for each. Its delay depends on how [far apart](crate::distance) its regions are, unless the
-//!    file sets one.
+//!    configuration file sets one.
 //! 3. [`control`] shows the links and changes them: delay, jitter, bandwidth, cuts.
 //!
 //! Changes last until the process exits; the file is never written. Any client of the HTTP API can partition the cluster: the API is

@@ -1,6 +1,7 @@
 //! The file `clock`, in which a voter keeps the state of its [`SteadyClock`] for its next start.
 //!
-//! The file has a magic, the state as JSON, and the CRC-32 of both. If it is missing, the modification times of other files are used.
+//! The file has a magic, the state as JSON, and the CRC-32 of both. If it is missing, the time of the last run is estimated from the
+//! modification times of other files.
 
 use std::io;
 use std::sync::Arc;

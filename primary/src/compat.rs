@@ -2,8 +2,8 @@
 //!
 //! | part | release | reason |
 //! |---|---|---|
-//! | [`fill`] | the second 0.1.0 | It gave a large branch its name before its content, and may have left it *pending*. |
-//! | [`origins`] | the second 0.1.0 | Its leaders ask the members to keep the origin of such a branch. `fill` asks who has one. |
+//! | [`fill`] | the second 0.1.0 | It listed a large branch before copying its pages, and may have left it empty. |
+//! | [`origins`] | the second 0.1.0 | Its leaders ask the members to retain a branch's source state. `fill` uses the route too. |
 //!
 //! `catalogue/pending_branch.rs` must be removed with `fill`. It is separate because every request uses it.
 

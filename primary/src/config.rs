@@ -10,7 +10,7 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
 use tidemark_replication::DatabaseConfig;
 
-/// Log growth after which the databases are checkpointed and the log is purged, in bytes.
+/// Raft log growth after which the databases are checkpointed and the log is purged, in bytes.
 pub const PERSIST_EVERY_BYTES: u64 = 256 << 20;
 /// Time between heartbeats to replicas.
 pub const HEARTBEAT: Duration = Duration::from_millis(500);
@@ -20,8 +20,8 @@ pub const WRITES_IN_FLIGHT_MAX: usize = 1024;
 pub const HISTORY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Average bytes per day that a voter downloads to test its backup.
 pub const BACKUP_TEST_BYTES: u64 = 512 << 20;
-/// How long a voter in the region `lead_in` must keep up before the leader hands over to it.
-const LEAD_IN_WAIT: Duration = Duration::from_secs(30);
+/// How long a voter in the region `leader_region_line` must keep up before the leader hands over to it.
+const LEAD_IN_DELAY: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub const INLINE_STEPS_MAX: u64 = 2_000;
 
@@ -53,12 +53,12 @@ pub struct PrimaryConfig {
     pub region: Region,
     /// The region in which the leader should be. `None`: any.
     pub lead_in: Option<Region>,
-    /// How long a voter in `lead_in` must keep up before leadership is transferred to it. The default is 30 s.
+    /// How long a voter in `leader_region_line` must keep up before leadership is transferred to it. The default is 30 s.
     pub lead_in_wait: Duration,
     /// Base URL under which other nodes reach this one.
     pub advertise: String,
     /// The first voters of the cell, including this node. All of them get the same list. If it is empty, this node begins alone. The
-    /// list is used only while the log is empty.
+    /// list is used only while the Raft log is empty.
     pub voters: Vec<Voter>,
     /// The cell to join, instead of starting a new one. Ignored once this node is a voter.
     pub join: Option<Join>,
@@ -70,19 +70,18 @@ pub struct PrimaryConfig {
     pub regions: Regions,
     /// The secret that replicas and voters need to connect.
     pub cluster_secret: ClusterSecret,
-    /// Whether nodes must also show a certificate from this node's authorities. The listener must then ask for one.
+    /// Whether peers must also present a client certificate from a trusted CA. The TLS listener must then request one.
     pub node_certificates: bool,
     pub databases: DatabaseConfig,
     /// See [`PERSIST_EVERY_BYTES`].
     pub persist_every_bytes: u64,
     /// No write makes a database larger than this.
     pub database_bytes_max: Option<u64>,
-    /// Size of a log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
+    /// Size of a Raft log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
     pub log_segment_bytes: u64,
     /// How many already checkpointed log entries a cell of several voters retains for a lagging voter. The default is 16,384.
     pub log_entries_kept: u64,
-    /// How many bytes of log are kept for a voter that is further behind. Beyond that it fetches the pages that differ.
-    /// The default is 1 GiB.
+    /// Bytes of Raft log retained for a lagging voter. A voter that lags more must install a snapshot. The default is 1 GiB.
     pub log_bytes_kept: u64,
     /// See [`HEARTBEAT`].
     pub heartbeat: Duration,
@@ -98,7 +97,7 @@ pub struct PrimaryConfig {
     pub backup: Option<BackupStore>,
     /// See [`BACKUP_TEST_BYTES`]. Zero disables backup tests.
     pub backup_test_bytes: u64,
-    /// Whether the cell is the rehearsal of a recovery. The voter sets this when it starts, from a mark in `directory`.
+    /// Whether the cell is an isolated trial run of a recovery. Set at startup from a marker in `directory`.
     pub is_rehearsal: bool,
 }
 
@@ -117,7 +116,7 @@ impl PrimaryConfig {
             incarnation,
             region,
             lead_in: None,
-            lead_in_wait: LEAD_IN_WAIT,
+            lead_in_wait: LEAD_IN_DELAY,
             advertise,
             voters: Vec::new(),
             join: None,

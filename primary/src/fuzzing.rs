@@ -1,6 +1,6 @@
 //! Gives fuzz targets the private decoders of this crate.
 //!
-//! Each function decodes or refuses any bytes. It panics if a decoded value does not survive encoding and decoding.
+//! Each function accepts arbitrary bytes. It panics if a decoded value does not survive encoding and decoding.
 
 use tidemark_consensus::RequestTable;
 

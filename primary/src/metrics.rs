@@ -200,7 +200,7 @@ impl Metrics {
         self.wait_seconds.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn installed_copy(&self, fetched: u64, kept: u64) {
+    pub(crate) fn record_install(&self, fetched: u64, kept: u64) {
         self.installed.inc();
         self.fetched_pages.inc_by(fetched);
         self.kept_pages.inc_by(kept);

@@ -1,22 +1,20 @@
-//! A cell that begins with the restored databases of a lost one.
+//! Starts a new cell from the restored databases of a lost one.
 //!
-//! `tidemark recover` fills the directory of a new node, between [`begin_restore`] and [`end_restore`]. The file `restored` is a manifest of the databases. It is empty until all of them are there. The node's first start seeds a log that begins after this state, with this node as the only voter. Other nodes then join.
+//! `tidemark recover` fills a new node's directory between [`begin_restore`] and [`end_restore`]. It leaves two files:
+//!
+//! - `restored` lists the databases and their new positions. It is empty until the restore is complete.
+//! - `restored-ends` has their old positions, by which nodes recognise the bookmarks of lost writes. It is made durable first.
+//!
+//! The node's first start creates a Raft log with itself as the only voter. It saves its own manifest last, so an interrupted start
+//! is repeated. Before it serves, it copies the old positions into the catalogue, rejoins the other cells if there are any, and
+//! removes both files. Other voters can then join.
 //!
 //! The old cell cannot write into the new one, even if one of its disks comes back:
 //!
-//! - The new epoch is the time of the restore in seconds, and the terms begin at a thousand times that. No cell holds a
-//!   thousand elections a second, so replicas and clients that have seen the new cell reject the old one.
-//! - The new voters are other incarnations, which refuse messages that are meant for the old ones.
+//! - The new epoch is the time of the restore in seconds, and Raft terms start at 1,000 times that. The old cell cannot reach such a
+//!   term, so replicas and clients that have seen the new cell reject the old one.
+//! - The new voters have new incarnations (data directory ids), and reject messages addressed to the old ones.
 //! - The first leader records that all earlier members have left, so none of them can join.
-//!
-//! The file `restored-ends` has the old positions of the databases. It is durable before `restored` is complete. The
-//! first leader copies it into the catalogue before it serves, and then removes both files. From that record every node
-//! recognises the bookmarks of lost writes.
-//!
-//! In a cluster of several cells, `restored` stays until the cell has rejoined. Until then the node leads, but does not serve.
-//!
-//! The first start writes the voter's own manifest last. Without that, the node has never served, and the start begins
-//! again.
 
 use std::collections::HashMap;
 use std::io;
@@ -53,10 +51,10 @@ pub fn restore_is_unfinished(directory: &DiskPath) -> bool {
         .is_ok_and(|size| size == 0)
 }
 
-/// Completes a restore. `old` has the position that each restored database had before, the catalogue among them. Their files
-/// are in place, with the same sequence numbers and checksums in the new `epoch`.
+/// Completes a restore. `old` has each restored database's position in the lost cell, including the catalogue's. Their files must
+/// already be in place, with the same sequence numbers and checksums in the new `epoch`.
 ///
-/// A database that the catalogue lists and `old` lacks begins empty, and its old epoch ends at zero.
+/// A database that is in the catalogue but not in `old` starts empty, and all its earlier writes count as lost.
 pub fn end_restore(
     directory: &DiskPath,
     mut old: HashMap<LocalId, Position>,
@@ -134,8 +132,8 @@ fn empty_position(epoch: Epoch) -> Position {
     }
 }
 
-/// Makes the files of a database without content. It has to enter the new epoch too, or its next writes would get the
-/// positions of lost ones. Its sequence number is 1, because zero stands for the one position that needs no files.
+/// Creates an empty database in the new epoch, so that new writes cannot reuse the positions of lost ones. Its sequence number is 1,
+/// because 0 is reserved for the initial state, which needs no files.
 fn begin_empty(directory: &DiskPath, database: LocalId, epoch: Epoch) -> io::Result<Position> {
     let position = empty_position(epoch);
     directory.create_dir_all()?;
@@ -183,7 +181,7 @@ pub(crate) async fn seed_cell(
 }
 
 /// Reads the old positions of the restored databases, if their file exists.
-pub(crate) fn read_ends(path: &DiskPath) -> Result<Option<Manifest>, PrimaryError> {
+pub(crate) fn read_epoch_ends(path: &DiskPath) -> Result<Option<Manifest>, PrimaryError> {
     let bytes = if_exists(path.read()).map_err(PrimaryError::Restored)?;
     bytes.map(|bytes| decode(&bytes, path)).transpose()
 }

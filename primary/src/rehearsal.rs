@@ -1,4 +1,4 @@
-//! A recovered cell that only rehearses the recovery, beside the live cluster.
+//! Isolates a *rehearsal*: a trial recovery of a cell, which must not affect the live cluster.
 //!
 //! `tidemark recover --rehearsal` puts the file `rehearsal` into the new directory before any data, and it stays there. A
 //! voter that finds it ignores every setting that leads to another node or to shared storage. Its first leader makes the cell

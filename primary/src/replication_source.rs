@@ -1,4 +1,4 @@
-//! The leader as the source of its replicas.
+//! Implements `Source`, through which the leader streams transactions to read replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::leader_tracker::LeaderTracker;
 use crate::replica_record::record_of_connected;
 
 /// Timeout for confirming that this node leads.
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const UNRECORDED_MAX: usize = 65_536;
 
 /// The state that replica streams share with the task that records new replicas in the catalogue.
@@ -33,20 +33,20 @@ pub(crate) struct NewReplicas {
     pub(crate) removal_lock: RwLock<()>,
 }
 
-/// The parts of a voter that shipping needs.
+/// The parts of a voter that are needed to stream transactions to replicas.
 #[derive(Debug)]
 pub(crate) struct VoterSource {
     pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) consensus: Consensus,
     pub(crate) databases: Arc<Databases>,
     pub(crate) archive: Option<Arc<Archive>>,
-    pub(crate) arrivals: Arc<NewReplicas>,
+    pub(crate) new_replicas: Arc<NewReplicas>,
 }
 
 impl VoterSource {
     /// Queues the record of a replica. Returns whether the queue had room.
     fn queue(&self, replica: KnownReplica) -> bool {
-        let unrecorded = &self.arrivals.unrecorded;
+        let unrecorded = &self.new_replicas.unrecorded;
         if unrecorded.borrow().len() >= UNRECORDED_MAX {
             tracing::warn!(replica = %replica.node, "a replica is not recorded, because {UNRECORDED_MAX} others wait for that");
             return false;
@@ -65,10 +65,10 @@ impl Source for VoterSource {
 
     fn confirm(&self, term: Term, _is_urgent: bool) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            if !self.tracker.passes_check(term).await {
+            if !self.tracker.wait_replacement_check(term).await {
                 return false;
             }
-            let confirmed = self.consensus.confirm_by_lease(CONFIRM_WAIT).await;
+            let confirmed = self.consensus.confirm_by_lease(CONFIRM_TIMEOUT).await;
             confirmed.is_ok() && self.consensus.fence().holds(term)
         })
     }
@@ -86,13 +86,13 @@ impl Source for VoterSource {
 
     async fn record_replica(&self, replica: KnownReplica) {
         let node = replica.node;
-        let kept = self.arrivals.removal_lock.read().await;
+        let kept = self.new_replicas.removal_lock.read().await;
         let is_queued = self.queue(replica);
         if has_replica(&self.databases, node).await {
             return;
         }
         drop(kept);
-        let mut unrecorded = self.arrivals.unrecorded.subscribe();
+        let mut unrecorded = self.new_replicas.unrecorded.subscribe();
         let written = unrecorded.wait_for(|all| is_queued && !all.contains_key(&node));
         // This source holds the sender, so the wait cannot fail.
         drop(written.await);

@@ -31,7 +31,7 @@ pub(crate) fn uses_wall_clock() -> bool {
     false
 }
 
-/// A branch gets its name first, as in the second 0.1.0, and its content is withheld.
+/// A branch is made visible before it has content, as an earlier release did, and its content is withheld.
 pub(crate) fn holds_back_content() -> bool {
     fail_point!("primary::before_fill", |_| true);
     false

@@ -35,7 +35,7 @@ pub(crate) fn at_most(deadline: Deadline, limit: Duration) -> Deadline {
 
 /// Waits for `work` until the deadline, or until `progress` has not changed for [`DEADLINE_MAX`]. The work must change nothing,
 /// because the timeout error reports that nothing changed.
-pub(crate) async fn unless_stalled<F: Future>(
+pub(crate) async fn with_stall_timeout<F: Future>(
     deadline: Deadline,
     progress: impl Fn() -> u64,
     work: F,
@@ -70,7 +70,7 @@ mod tests {
             let begun = Instant::now();
             let progress = || moves.min(begun.elapsed().as_secs() / 60);
             let deadline = Deadline::after(minutes(limit));
-            let outcome = unless_stalled(deadline, progress, sleep(minutes(60))).await;
+            let outcome = with_stall_timeout(deadline, progress, sleep(minutes(60))).await;
             assert_eq!(
                 (outcome.is_ok(), begun.elapsed()),
                 (ends == 60, minutes(ends))

@@ -1,11 +1,11 @@
 //! Raft's state machine. It passes each committed transaction to its database, in log order.
 //!
-//! A transaction whose base is not the committed position of its database changes nothing, on every node alike. This
-//! check stops whatever a deposed leader had built on uncommitted state, and whatever follows a refused proposal.
+//! Each transaction names its *base*, the database position on which it was executed. If that is not the committed position, every
+//! node skips the transaction. This discards writes that were built on a transaction which never committed.
 //!
-//! After a restart, each database starts at its position in the [`Manifest`], or empty if it is younger. So every
-//! replayed transaction gets the same verdict as the first time. The writer skips those that its files already have. The
-//! same holds after a peer's state was installed, whose files may be newer than its manifest.
+//! After a restart or a snapshot install, the committed positions come from the [`Manifest`]; an unlisted database starts empty. So a
+//! replay skips the same transactions as the first run. The files may be further ahead, and the writer ignores what they already
+//! have.
 
 use std::collections::HashSet;
 use std::io;
@@ -29,15 +29,15 @@ use tidemark_protocol::{LocalId, Position, Transaction};
 use crate::databases::{Databases, DatabasesError, Installer};
 use crate::pipeline::DatabaseHandle;
 
-/// The least number of databases that checkpoint concurrently before a log purge. If all did, they would starve the log of disk
-/// bandwidth, and each writer would wait for all others.
-const AT_ONCE_MIN: usize = 2;
+/// The default number of databases that checkpoint concurrently before a Raft log purge. It is low so that checkpoints leave disk
+/// bandwidth for the Raft log, and each finishes quickly.
+const CONCURRENCY_MIN: usize = 2;
 /// The most databases that checkpoint concurrently. Each takes a SQL thread and file handles.
-const AT_ONCE_MAX: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 /// More databases checkpoint together if it would otherwise take more rounds than this.
 const ROUNDS_MAX: usize = 100;
-/// After this time, checkpoints run at full concurrency, because one may be waiting for a write lock while the log grows.
-const ROUNDS_WITHIN: Duration = Duration::from_secs(5);
+/// After this time, checkpoints run at full concurrency, because one may be waiting for a write lock while the Raft log grows.
+const FULL_CONCURRENCY_DELAY: Duration = Duration::from_secs(5);
 /// The action that the error names if a database does not become durable.
 const PERSIST: &str = "persist a database";
 
@@ -151,7 +151,7 @@ impl StateMachine {
             handle.mark_damaged();
         }
         if let Some(archive) = &self.archive {
-            archive.expect_begun(database).await;
+            archive.record_gap_if_no_history(database).await;
         }
         self.databases.context.feed.skip_to(database, first);
     }
@@ -186,24 +186,24 @@ async fn persist_database(
             },
         ),
     };
-    match databases.is_removed(database).await {
+    match databases.wait_removed(database).await {
         true => Ok(()),
         false => Err(failure),
     }
 }
 
-/// Runs the futures, `at_once` at a time, and [`AT_ONCE_MAX`] after [`ROUNDS_WITHIN`].
-async fn in_rounds<F: Future>(
+/// Runs the futures, `at_once` at a time, and [`CONCURRENCY_MAX`] after [`FULL_CONCURRENCY_DELAY`].
+async fn run_throttled<F: Future>(
     mut waiting: impl Iterator<Item = F>,
     at_once: usize,
 ) -> Vec<F::Output> {
     let mut running: FuturesUnordered<_> = waiting.by_ref().take(at_once).collect();
     let mut answers = Vec::new();
-    let mut late = pin!(tokio::time::sleep(ROUNDS_WITHIN).fuse());
+    let mut late = pin!(tokio::time::sleep(FULL_CONCURRENCY_DELAY).fuse());
     loop {
         tokio::select! {
             biased;
-            () = &mut late => running.extend(waiting.by_ref().take(AT_ONCE_MAX - at_once)),
+            () = &mut late => running.extend(waiting.by_ref().take(CONCURRENCY_MAX - at_once)),
             answer = running.next() => {
                 let Some(answer) = answer else { return answers };
                 answers.push(answer);
@@ -213,7 +213,7 @@ async fn in_rounds<F: Future>(
     }
 }
 
-/// Makes a manifest durable on a SQL thread. A slow disk takes seconds, and the runtime must answer heartbeats.
+/// Saves a manifest durably. Uses a SQL thread, because a slow disk would block a Tokio worker and delay Raft heartbeats.
 async fn save(
     file: Arc<ManifestFile>,
     threads: Arc<dyn Threads>,
@@ -270,11 +270,11 @@ impl Machine for StateMachine {
         let committed = self.committed.clone();
         let file = Arc::clone(&self.file);
         let threads = Arc::clone(&self.databases.context.environment.threads);
-        let (handles, asleep) = self.databases.all_and_asleep();
+        let (handles, asleep) = self.databases.open_and_closed();
         let open = Vec::from_iter(handles.iter().map(|handle| handle.id()));
         let is_open: HashSet<_> = open.iter().collect();
         let durable = |id: &LocalId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
-        // A database that is being replaced, or whose replacement failed, may still need its part of the log.
+        // A database that is being replaced, or whose replacement failed, may still need its part of the Raft log.
         let missing = committed
             .positions
             .iter()
@@ -286,14 +286,14 @@ impl Machine for StateMachine {
         let at_once = open
             .len()
             .div_ceil(ROUNDS_MAX)
-            .clamp(AT_ONCE_MIN, AT_ONCE_MAX);
+            .clamp(CONCURRENCY_MIN, CONCURRENCY_MAX);
         let (databases, archive) = (Arc::clone(databases), self.archive.clone());
         Box::pin(async move {
             let each = open.into_iter().map(|database| {
                 let committed = committed.positions.get(&database).copied();
                 persist_database(&databases, database, committed)
             });
-            let answers = in_rounds(each, at_once).await;
+            let answers = run_throttled(each, at_once).await;
             // Sync the archive after the databases, because it may sync the whole disk. Do so even if one of them failed, since the
             // node may be stopping.
             if let Some(archive) = archive {

@@ -284,7 +284,7 @@ impl Gate {
         }
     }
 
-    pub(crate) async fn keeps_one(&self) {
+    pub(crate) async fn wait_for_held_job(&self) {
         let kept = async {
             while self.state.lock().kept.is_empty() {
                 tokio::time::sleep(Duration::from_millis(1)).await;

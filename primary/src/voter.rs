@@ -1,7 +1,7 @@
 //! Assembles a voter from its parts, starts it and stops it. No other module imports this one.
 //!
 //! 1. The voter registers the databases that have files. When one is opened, its checksum identifies its position.
-//! 2. Consensus starts, and replays the log from the manifest.
+//! 2. Consensus starts, and replays the Raft log from the last snapshot (the manifest).
 //! 3. The voter bootstraps or joins the cell, if necessary ([`crate::membership`]).
 //! 4. Whenever it wins an election and the first entry of its term is applied, it begins to serve ([`crate::leader`]).
 
@@ -67,11 +67,11 @@ pub struct Primary {
     pub(crate) moves: Arc<Moves>,
     membership: Arc<Membership>,
     shipper: Arc<Shipper>,
-    /// Whether this voter has caught up since it started. It stays true, or one large transaction would make all voters unready.
+    /// Whether this voter has caught up once since it started. Never reset, so that a brief lag does not fail readiness checks.
     caught_up: AtomicBool,
     /// Notified when leftover data of an erased database is found on this node.
     remains_found: tokio::sync::Notify,
-    arrivals: Arc<NewReplicas>,
+    new_replicas: Arc<NewReplicas>,
     stop: CancellationToken,
     tasks: Tasks,
 }
@@ -154,9 +154,9 @@ impl Primary {
 
         let stop = CancellationToken::new();
         let tracker = LeaderTracker::new(Arc::clone(&config), consensus.clone(), stop.clone());
-        let arrivals = Arc::<NewReplicas>::default();
+        let new_replicas = Arc::<NewReplicas>::default();
         let source = Box::new(VoterSource {
-            arrivals: Arc::clone(&arrivals),
+            new_replicas: Arc::clone(&new_replicas),
             tracker: Arc::clone(&tracker),
             consensus: consensus.clone(),
             databases: Arc::clone(&databases),
@@ -235,7 +235,7 @@ impl Primary {
             shipper,
             caught_up: AtomicBool::new(false),
             remains_found: tokio::sync::Notify::new(),
-            arrivals,
+            new_replicas,
             stop,
             tasks: Tasks::default(),
         })

@@ -1,6 +1,6 @@
-//! Extra catalogue data about a database: who may use it, and which databases its content came from.
+//! Optional metadata of a database: its access restrictions, and the databases that it was branched or undeleted from.
 //!
-//! Few databases have attributes. They move with their database, and are kept as long as the record of its deletion.
+//! Attributes follow a database to another cell. After a deletion they are kept for as long as the deletion is on record.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::rights::{Right, Rights};
 /// The most ancestors that a branch records. The oldest one and the nearest ones are kept.
 const ANCESTORS_MAX: usize = 32;
 
-/// What tokens without the right `administer` may do with a database, at most.
+/// The most access to a database that a token can have, unless it has the `administer` permission.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DatabaseAccess {
@@ -33,7 +33,7 @@ impl DatabaseAccess {
         }
     }
 
-    /// Restricts a token's `granted` rights to this access level.
+    /// Restricts a token's `granted` permissions to this access level.
     pub fn limit(self, granted: Rights) -> Rights {
         match self {
             Self::Full => granted,
@@ -50,7 +50,7 @@ pub struct Restrictions {
     /// Whether the database is suspended.
     #[serde(skip_serializing_if = "is_default")]
     pub access: DatabaseAccess,
-    /// How often the database's tokens were rotated. A token with a lower generation has no rights on the database.
+    /// The number of token rotations for this database. Tokens issued with a lower number are denied access.
     #[serde(skip_serializing_if = "is_default")]
     pub token_generation: u32,
 }

@@ -1,13 +1,13 @@
-//! A bookmark is a position as text, which any client can keep, compare and pass on.
+//! A bookmark is a signed string that identifies one state of a database. A client sends it to read that state or a newer one.
 //!
 //! ```text
 //! EEEEEEEE-SSSSSSSS-SSSSSSSS-TTTTTTTTCCCCCCCCCCCCCCCCMMMMMMMM
 //! epoch    seq (high, low)   database tag, state checksum, keyed check
 //! ```
 //!
-//! The text is lowercase hex in D1's 8-8-8-32 shape. Its width is fixed, so text order is age order (D1's client compares with
-//! `localeCompare`). The keyed check is SipHash-2-4 over the other fields. A node thus rejects a damaged or forged bookmark
-//! before a read waits for it. With 32 bits the check guards against accidents and guessing, but it is no secret.
+//! The text is lowercase hex in D1's 8-8-8-32 shape. Its width is fixed, so newer bookmarks sort after older ones (D1's client
+//! compares with `localeCompare`). The keyed check is SipHash-2-4 over the other fields. It keeps a read from waiting for a state
+//! that never existed. At 32 bits it stops corruption and guessing, but is no access control.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -136,7 +136,7 @@ impl Bookmark {
         Ok(position)
     }
 
-    /// Like [`Self::issue`], by local id. A bookmark has only the tag, so it stays valid when its database moves.
+    /// Like [`Self::issue`], but takes a cell-local id. That id has the same tag as the UUID, so the bookmark survives a move.
     pub fn issue_local(key: &BookmarkKey, database: LocalId, position: Position) -> Self {
         Self::issue(key, database.uuid_if_first(), position)
     }

@@ -1,4 +1,4 @@
-//! The catalogue's values that are also part of messages and files. The crate `tidemark-catalogue` has the tables.
+//! Types from the catalogue (a cell's list of databases) that messages and files also use. `tidemark-catalogue` has the tables.
 
 mod epoch_end;
 mod hidden;

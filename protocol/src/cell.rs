@@ -1,7 +1,7 @@
-//! The status of a cell, and the requests to join it, leave it and transfer its leadership.
+//! The status of a cell (one Raft group), and the requests to join it, leave it and transfer its leadership.
 //!
-//! All are JSON under `/tidemark/v1/cell`, and need the cluster secret. A follower refuses the leader's requests with 503 and
-//! the header `tidemark-leader`.
+//! All are JSON under `/tidemark/v1/cell`, and need the cluster secret. If a request needs the leader, a follower responds with 503
+//! and names the leader in the `tidemark-leader` header.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub const TRANSFER_PATH: &str = "/tidemark/v1/cell/transfer";
 /// The longest round trip between voters that the heartbeat and election timeouts are designed for, in milliseconds.
 pub const ROUND_TRIP_MS_MAX: u64 = 80;
 
-/// The cell as one of its nodes sees it. Log positions are indices; they count entries.
+/// One node's view of its cell's Raft state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellStatus {
     /// Newest term known.
@@ -37,7 +37,7 @@ pub struct CellStatus {
     pub committed: Option<u64>,
     /// Last entry applied here.
     pub applied: Option<u64>,
-    /// Size of the log on disk.
+    /// The size of the Raft log on disk.
     pub log_bytes: u64,
     /// The recently measured round-trip times between members.
     #[serde(default)]
@@ -78,7 +78,7 @@ pub struct CellMember {
     /// The member's preferred region for the leader, if configured.
     #[serde(default)]
     pub lead_in: Option<Region>,
-    /// The jurisdictions of the cell's databases that do not include this member's region.
+    /// The jurisdictions (data residency rules) of the cell's databases that this member's region violates.
     #[serde(default)]
     pub outside: Vec<String>,
 }
@@ -101,7 +101,7 @@ pub struct CellIntroduction {
     pub incarnation: Incarnation,
     /// The initial voters in the node's configuration, ordered by id.
     pub voters: Vec<CellVoter>,
-    /// Whether the node's log is initialized, so that it is or was part of a cell.
+    /// Whether the node's Raft log is initialized, so that it is or was part of a cell.
     pub initialized: bool,
     /// The newest term that the node has seen.
     pub term: Term,
@@ -175,9 +175,9 @@ pub struct JoinRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinState {
-    /// The node receives the log, but does not vote yet.
+    /// The node receives the Raft log, but is not a voter yet.
     Learner,
-    /// The node votes.
+    /// The node is a voter.
     Voter,
 }
 

@@ -14,7 +14,7 @@ pub use self::message::{Change, Column, Event, Message, Row, StreamError};
 pub use self::request::{ChangesRequest, Format, Since, Tables};
 use crate::{Bookmark, DatabaseId, Failure};
 
-/// Opens streams of changes on this node. It checks no rights.
+/// Opens change streams on this node. The caller must check permissions.
 #[async_trait]
 pub trait ChangeSource: Send + Sync + 'static {
     /// Opens a stream of the database with this UUID.

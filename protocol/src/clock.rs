@@ -18,7 +18,7 @@ pub struct ClockReading {
     pub steps: Vec<ClockStep>,
 }
 
-/// A leader's time was set forward or back by more than [`TOLERANCE_MS`]. So it may have given wrong times to transactions.
+/// Records that a leader's clock was corrected by more than [`TOLERANCE_MS`], so some transaction timestamps may be wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockStep {
     /// The earliest time that may have been wrong.
@@ -30,7 +30,7 @@ pub struct ClockStep {
 }
 
 impl ClockStep {
-    /// Returns the range of recorded transaction times that this step may have put on the wrong side of `time_ms`.
+    /// Returns the range of timestamps whose transactions may really have run either before or after `time_ms`.
     pub fn doubtful_times(&self, time_ms: u64) -> Option<RangeInclusive<u64>> {
         let (first_ms, last_ms) = match self.from_ms.checked_sub(self.to_ms) {
             // The clock went back, so the times in this range occurred twice.

@@ -1,11 +1,9 @@
-//! The map of a cluster: each node with its region, role, lag and URL. Clients choose a node by it, and operators read it.
+//! The cluster map, which lists each node's region, role, lag and URL. Clients use it to choose a node.
 //!
-//! It is JSON under [`CLUSTER_PATH`], for every client of the API. The leader builds it, and other nodes fetch it from there.
-//! Without a leader, a node returns the part that it knows. With several cells, the leader of the asked node's cell adds the
-//! maps of the other leaders. Released clients ignore the fields about cells, and choose by distance alone.
+//! Any node serves it as JSON at [`CLUSTER_PATH`], after fetching it from its leader. Without a leader, it returns the nodes that it
+//! knows. With several cells, the leader merges in the other cells' maps. Older clients ignore the fields about cells.
 //!
-//! Trap: identifiers of nodes are texts here, unlike in [`NodeStatus`]: programs that read every number as a
-//! float would round them.
+//! Unlike in [`NodeStatus`], node ids are strings here, because JSON parsers that use floats would round them.
 
 use std::time::Duration;
 
@@ -36,7 +34,7 @@ pub struct ClusterMap {
     pub complete: bool,
     /// The newest term that the node `drawn_by` has seen.
     pub term: Term,
-    /// The total transactions committed at the node `drawn_by`, over all databases on which the request has a right.
+    /// The total transactions committed at the node `drawn_by`, over all databases that the caller may access.
     pub commits: u64,
     /// The nodes: voters by id, then replicas by region and id, then children. With several cells or many nodes,
     /// the asked node's region is first.
@@ -101,8 +99,8 @@ pub struct KnownReplica {
     pub region: Region,
     /// The base URL that the replica last advertised.
     pub url: Option<String>,
-    /// If set, the entry is a placeholder for any replicas that a cell may have failed to list. An operator removes it like a
-    /// replica, to confirm that none is missing.
+    /// If set, this entry is not a replica but a warning that the list may be incomplete. An operator deletes the entry after
+    /// checking that no replica is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unlisted: Option<Unlisted>,
 }

@@ -1,7 +1,7 @@
-//! SQLite's per-connection state, kept for each client connection.
+//! Emulates SQLite's per-connection state (pragmas and change counters) for each client.
 //!
-//! A node runs the statements of all clients on a few connections. So a client's own state travels with its requests: the engine
-//! installs it before the first statement, and removes it after the last. A request that brings none runs as on a new connection.
+//! All clients share a few real SQLite connections. So each request carries its client's state, which the engine applies before the
+//! first statement and resets after the last. A request without state behaves as on a new connection.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the setting that enforces foreign keys.
 pub const FOREIGN_KEYS: &str = "foreign_keys";
-/// The name of the one setting that ends with a transaction.
+/// The name of the only pragma that is reset when a transaction ends.
 pub const DEFER_FOREIGN_KEYS: &str = "defer_foreign_keys";
 /// The name of the setting that refuses a connection's writes.
 pub const QUERY_ONLY: &str = "query_only";

@@ -1,15 +1,13 @@
-//! Read contracts: how fresh a read must be, by when, and what a node does if it cannot deliver that.
+//! Read consistency options ("contracts"): how fresh a read must be, and what a node does if its copy is too old.
 //!
-//! Two headers set the freshness, and both must hold. `x-d1-bookmark` ([`ReadContract`]) names the state that the session has
-//! seen. `tidemark-read` ([`Freshness`]) names a time:
+//! A read must satisfy two headers. `x-d1-bookmark` ([`ReadContract`]) gives the newest state that the session has already seen.
+//! `tidemark-read` ([`Freshness`]) has one of these values:
 //!
-//! * `linearizable`: the read sees everything that was acknowledged to anybody before the request arrived.
-//! * `at=2026-12-17T23:49:31Z`, or any other [`Moment`]: the read sees exactly the state that was the newest then.
-//! * `max-staleness=500ms`: at some moment after the request arrived, the read's state had every transaction that had been
-//!   committed for longer than that.
+//! * `linearizable`: the read sees every write that was acknowledged to any client before the request arrived.
+//! * `at=2026-12-17T23:49:31Z`, or any other [`Moment`]: the read sees the database as it was at that time.
+//! * `max-staleness=500ms`: the read sees every write that was committed more than 500 ms before the request arrived.
 //!
-//! No contract compares the clocks of two machines. `replica/src/freshness.rs` describes how a replica proves a bound on
-//! staleness.
+//! None of these needs synchronized clocks. `replica/src/freshness.rs` describes how a replica bounds its staleness.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,7 +24,7 @@ pub enum ReadContract {
     Primary,
     /// A session that starts with everything committed so far: answered by the leader.
     FirstPrimary,
-    /// A session that starts with whatever the asked node has.
+    /// The first read of a session may see any state, however old, that the receiving node has.
     FirstUnconstrained,
     /// The read sees this state or a later one.
     Bookmark(Bookmark),
@@ -129,7 +127,7 @@ impl FromStr for ReadHeader {
     type Err = ReadWishError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut wish = Self::default();
+        let mut header = Self::default();
         for part in text.split(',').map(str::trim_ascii) {
             let twice = |before: String| ReadWishError::Twice {
                 part: part.to_owned(),
@@ -137,27 +135,27 @@ impl FromStr for ReadHeader {
             };
             let bounds =
                 part == LINEARIZABLE || part.starts_with(MAX_STALENESS) || part.starts_with(AT);
-            if bounds && wish.freshness != Freshness::Any {
-                return Err(twice(wish.freshness.to_string()));
+            if bounds && header.freshness != Freshness::Any {
+                return Err(twice(header.freshness.to_string()));
             }
             if part == LINEARIZABLE {
-                wish.freshness = Freshness::Linearizable;
+                header.freshness = Freshness::Linearizable;
             } else if let Some(bound) = part.strip_prefix(MAX_STALENESS) {
-                wish.freshness = Freshness::MaxStaleness(duration(bound)?);
+                header.freshness = Freshness::MaxStaleness(duration(bound)?);
             } else if let Some(at) = part.strip_prefix(AT) {
-                wish.freshness = Freshness::At(at.parse()?);
+                header.freshness = Freshness::At(at.parse()?);
             } else if let Some(bookmark) = part.strip_prefix(BOOKMARK) {
-                if let Some(before) = wish.bookmark {
+                if let Some(before) = header.bookmark {
                     return Err(twice(format!("{BOOKMARK}{before}")));
                 }
-                wish.bookmark = Some(bookmark.parse()?);
+                header.bookmark = Some(bookmark.parse()?);
             } else {
                 return Err(ReadWishError::Unknown {
                     part: part.to_owned(),
                 });
             }
         }
-        Ok(wish)
+        Ok(header)
     }
 }
 
@@ -203,7 +201,7 @@ impl fmt::Display for Freshness {
     }
 }
 
-/// Longest wait of a read that may be forwarded instead.
+/// The longest that a read waits for the local copy to catch up before it is forwarded to the leader.
 const FORWARD_WAIT_MAX: Duration = Duration::from_secs(7);
 
 /// What a node does if it cannot meet the contract in time. Header `tidemark-on-miss`.
@@ -319,7 +317,7 @@ pub struct Delivered {
 }
 
 impl Delivered {
-    /// Adds that this node forwarded the request, after it had `waited`.
+    /// Records that this node forwarded the request after waiting for `waited`.
     pub fn forwarded(self, why: Why, waited: Duration) -> Self {
         Self {
             waited: self.waited + waited,

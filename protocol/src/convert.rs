@@ -1,8 +1,8 @@
 //! Jobs that convert files between SQL and other formats.
 //!
-//! Imports and exports travel as SQL. `tidemark import` and `export` convert where they run. A browser cannot, so a node
-//! converts for it, in a process of its own: `tidemark convert` finds a [`Job`] and its input in the working directory.
-//! It writes its output there, and prints [`ConversionReport`] as JSON.
+//! The import and export API transfers only SQL. The command-line tool converts other formats itself. For a browser, the node runs
+//! `tidemark convert` as a child process, which reads a [`Job`] and its input from the working directory, writes the output there,
+//! and prints a [`ConversionReport`] as JSON.
 
 use std::num::NonZeroU32;
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! The CRC that protects a request from one node to another, and its answer.
+//! The CRC that protects HTTP requests and responses between nodes, where a corrupt byte could silently change SQL or a row.
 //!
-//! Nothing else between nodes would detect a damaged byte, which could change the SQL of a write or a row of an answer.
-//! The header [`crate::headers::CRC_HEADER`] carries the CRC of the head, and that of the body if the sender holds all of
-//! it. Each has eight hex digits. The CRC of the head covers that of the body.
+//! The header [`crate::headers::CRC_HEADER`] has up to two CRCs of eight hex digits. The second covers the body, and is omitted if
+//! the body is streamed. The first covers the request or status line, the headers, and the second CRC.
 
 use std::fmt;
 use std::str::FromStr;

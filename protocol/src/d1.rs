@@ -1,7 +1,6 @@
-//! D1's JSON, as its public REST API and a Worker's binding have it: what clients send and what they get.
+//! The JSON requests and responses of Cloudflare D1's REST API and Worker binding, for both client and server.
 //!
-//! Rows and `meta` are written by [`crate::render`]; here is all that surrounds them. The types that
-//! travel both ways serve client and server alike.
+//! Result rows and their `meta` are serialized separately, by [`crate::render`].
 
 mod account;
 mod binding;

@@ -13,10 +13,10 @@ pub use truncation::{CutOff, TruncationCheck, cut_off_warning};
 
 /// The first line of every export.
 pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
-/// The second line of every export. An import that sees it requires [`LAST_LINE`].
+/// The second line of every export. An import that finds it also requires [`LAST_LINE`], and so detects truncation.
 ///
-/// This line and the last repeat the first line's PRAGMA after their comment. Some tools run each line by itself or drop a comment at
-/// the end, and an edit that removes all comments or all PRAGMAs must remove both lines.
+/// Both marker lines have a comment and a redundant PRAGMA. The PRAGMA is for tools that run each line separately or drop a trailing
+/// comment. The same shape ensures that stripping all comments or all PRAGMAs removes both markers, never just one.
 pub const SECOND_LINE: &str = "/* Tidemark export. It is complete only with its last line. */ PRAGMA defer_foreign_keys=TRUE;\n";
 /// The last line of every export.
 pub const LAST_LINE: &str = "/* End of the Tidemark export. */ PRAGMA defer_foreign_keys=TRUE;\n";
@@ -42,6 +42,6 @@ pub struct DumpOptions {
     pub keeps_rowids: bool,
 }
 
-/// A callback that receives a dump piece by piece, and may block. It returns `false` when the reader has gone. A piece of an export
-/// ends with a line feed if it ends a statement. Only a long row takes several pieces, and no later row begins in the last of them.
+/// A callback that receives a dump in chunks, and may block. It returns `false` if the reader has disconnected. A chunk that
+/// completes a statement ends with a newline. Only a long row is split across chunks, and its last chunk has no further rows.
 pub type DumpOutput = Box<dyn FnMut(Bytes) -> bool + Send>;

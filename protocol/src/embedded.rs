@@ -1,7 +1,7 @@
-//! Embedded replicas: copies of a database inside the programs of libSQL's clients, which pull what is new.
+//! Types for libSQL's embedded replicas: database copies inside client programs, which poll for new WAL frames.
 //!
-//! Such a client knows two numbers: a generation, and how many of its frames it has. A frame is a page image with a header, as
-//! in SQLite's WAL. When the client learns of a newer generation, it moves on by exactly one, and starts at frame 1.
+//! A client's sync position is a generation number and a frame count. A generation is one series of WAL frames, numbered from 1. If
+//! the server reports a newer generation, the client advances by exactly one generation and restarts at frame 1.
 
 use std::str::FromStr;
 
@@ -30,7 +30,7 @@ pub enum PullTarget {
 /// The result of an embedded replica's pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PullResult {
-    /// No data was written. Has the number of the newest generation. A client at that generation is up to date.
+    /// Nothing was sent. The value is the newest generation, and a client at that generation is up to date.
     Newest(u32),
     /// The file, or the frames, were written.
     Written,
@@ -43,7 +43,7 @@ pub enum PullResult {
 pub struct Generations {
     /// The database that these generations belong to.
     pub database: LocalId,
-    /// The generation on entering which a client gets all pages.
+    /// The generation that starts with a full copy of all pages.
     pub full: u32,
     /// The newest generation.
     pub newest: u32,

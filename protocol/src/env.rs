@@ -14,7 +14,7 @@ pub trait Clock: Send + Sync + 'static {
         self.unix_ms()
     }
 
-    /// Returns the time by which data expires. It lags behind [`Clock::unix_ms`] while that may be ahead.
+    /// Returns the clock used for expiring data. It lags [`Clock::unix_ms`] after a forward jump, which may be wrong.
     fn expiry_ms(&self) -> u64 {
         self.unix_ms()
     }

@@ -1,7 +1,6 @@
 //! The errors that clients see: a kind that determines what to do, D1's error code, and a message.
 //!
-//! Three outcomes reach a client: committed (no failure), failed (nothing happened), unknown ([`FailureKind::Unknown`]: the write may
-//! or may not have committed).
+//! Every error means that the request had no effect, except [`FailureKind::Unknown`], after which a write may have committed.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -154,7 +153,7 @@ pub enum Cause {
 pub struct Failure {
     /// The kind, which determines what the caller can do.
     pub kind: FailureKind,
-    /// The exact cause, if code in this process decides by it.
+    /// A more specific cause for code in this process to match on. It is not sent to clients.
     pub cause: Option<Cause>,
     /// The human-readable error message.
     pub message: String,

@@ -8,7 +8,7 @@
 //! | text | string |
 //! | blob | `{"base64":"…"}`, standard alphabet, padded |
 //!
-//! Trap: JSON has no way to say that `1` is a real, so the point of `1.0` carries the type.
+//! JSON has only one number type, so the decimal point decides: `1` is an integer, and `1.0` is a real.
 
 use std::fmt;
 

@@ -1,19 +1,18 @@
-//! The failures that another process recognises by their text.
+//! Error messages that other processes match on, so their wording must not change.
 //!
-//! Only a failure's kind and text cross the network, and released nodes and programs look for these words. So each function that
-//! writes such a text stands here beside the one that reads it, and the words must not change. Within one process, use a
-//! [`Cause`](crate::Cause) instead.
+//! Only an error's kind and message cross the network, so released nodes and clients identify specific errors by their text. Each
+//! constructor here is next to the function that recognises its message. Within one process, use a [`Cause`](crate::Cause) instead.
 
 use crate::{CellId, DatabaseId, Failure, FailureKind, Right};
 
 const SUSPENDED: &str = "The database is suspended";
 
-/// Refuses any request for a suspended database.
+/// Returns the error for any request to a suspended database.
 pub fn suspended() -> Failure {
     Failure::new(FailureKind::Forbidden, SUSPENDED)
 }
 
-/// Refuses a write to a suspended database that may still be read.
+/// Returns the error for a write to a database that is suspended but still readable.
 pub fn suspended_for_writes() -> Failure {
     Failure::new(
         FailureKind::Forbidden,
@@ -27,7 +26,7 @@ pub fn is_suspension(failure: &Failure) -> bool {
 }
 
 impl Failure {
-    /// The token lacks `right`. The message does not reveal whether the database exists.
+    /// Returns the error for a token without the permission `right`. It does not reveal whether the database exists.
     pub fn lacks(right: Right) -> Self {
         let text = format!("The token does not have the right '{right}' for this database");
         Self::new(FailureKind::Forbidden, text)
@@ -39,7 +38,7 @@ pub fn is_missing_right(message: &str, right: Right) -> bool {
     message.contains(&format!("does not have the right '{right}'"))
 }
 
-/// Refuses a request to or from the old voters of a recovered cell.
+/// Returns the error for a request to or from voters that were replaced when their cell was recovered on other nodes.
 pub fn replaced(cell: CellId) -> Failure {
     Failure::unavailable(format!(
         "cell {cell} was recovered on other nodes: stop its old voters, and send their clients and replicas to the new ones"
@@ -51,7 +50,7 @@ pub fn is_replaced(failure: &Failure) -> bool {
     failure.message.contains("was recovered on other nodes")
 }
 
-/// Refuses another cell's request for history that is malformed, or of a later version.
+/// Returns the error for another cell's history request that is malformed or comes from a newer version.
 pub fn malformed_history_request() -> Failure {
     Failure::unavailable("the question about the past is malformed")
 }
@@ -80,17 +79,17 @@ const NO_APP: &str = "This node has no such app";
 const NO_KEY: &str = "This node does not have the token's key yet: try again";
 const USER_LIMIT: &str = "This user has reached the limit of";
 
-/// Refuses a request for an unknown app.
+/// Returns the error for an unknown app.
 pub fn no_app() -> Failure {
     Failure::new(FailureKind::NoDatabase, NO_APP)
 }
 
-/// Refuses a token whose key this node has not been able to fetch.
+/// Returns the error for a token whose signing key this node has not been able to fetch.
 pub fn no_key() -> Failure {
     Failure::unavailable(NO_KEY)
 }
 
-/// Refuses an end user who has reached a limit, such as "8 sockets".
+/// Returns the error for an end user who has reached a limit, such as "8 sockets".
 pub fn user_limit(limit: &str) -> Failure {
     Failure::overloaded(format!("{USER_LIMIT} {limit} at this node"))
 }
@@ -117,7 +116,7 @@ pub fn why_call_refused(failure: &Failure) -> Option<&str> {
 
 const USE_INTERVAL: &str = "; watch it with an interval";
 
-/// Refuses a live query. `reason` completes "the query …".
+/// Returns the error for a live query that must be polled at an interval. `reason` completes "the query …".
 pub fn needs_interval(reason: &str) -> Failure {
     Failure::bad_request(format!(
         "the query {reason}, so it cannot follow each write{USE_INTERVAL}, such as \"every\":\"5s\""
@@ -137,7 +136,7 @@ pub fn check_drops_failed(harm: &str) -> String {
     format!("{CHECK_DROPS_FAILED}{harm}")
 }
 
-/// Returns the harm that was given to [`check_drops_failed`].
+/// Extracts the description of the problem from a [`check_drops_failed`] message.
 pub fn why_check_drops_failed(message: &str) -> Option<&str> {
     Some(message.split_once(CHECK_DROPS_FAILED)?.1)
 }
@@ -156,7 +155,7 @@ pub fn split_location(text: &str) -> Option<(&str, usize, &str)> {
 
 /// The message for an unknown route.
 pub const UNKNOWN_ROUTE: &str = "No route for that URI";
-/// Earlier releases refuse an age or a short bookmark with these words.
+/// The error text with which older releases reject a relative time (`5m ago`) or an abbreviated bookmark.
 pub const UNKNOWN_TIME_FORMAT: &str = "is neither RFC 3339";
 
 #[cfg(test)]

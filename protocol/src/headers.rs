@@ -26,8 +26,8 @@ pub const CLAIMS: &str = "tidemark-claims";
 pub const VALUES: &str = "tidemark-values";
 /// On a forwarded request: the node that forwarded it. The request is never forwarded again.
 pub const FORWARDED_BY: &str = "tidemark-forwarded-by";
-/// Accompanies [`FORWARDED_BY`] with that node's region, for which the request's usage is counted. A space and a signature follow
-/// the region, so that no client can claim one.
+/// Sent with [`FORWARDED_BY`]: the forwarding node's region, to which usage is attributed. It is followed by a space and a signature,
+/// so that clients cannot forge it.
 pub const ENTRY_REGION: &str = "tidemark-entry-region";
 /// The CRC of a forwarded request and of its response. See [`crate::crc::MessageCrc`].
 pub const CRC_HEADER: &str = "tidemark-guard";

@@ -45,9 +45,7 @@ impl DatabaseId {
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Four bytes of the UUID that a bookmark carries to recognise a bookmark of another database.
-    ///
-    /// The last four: they are random in every UUID version that Tidemark makes.
+    /// Returns the UUID's last four bytes, which are always random. Bookmarks include them to detect use with the wrong database.
     pub fn tag(self) -> u32 {
         let bytes = self.to_bytes();
         u32::from_be_bytes([bytes[12], bytes[13], bytes[14], bytes[15]])
@@ -62,7 +60,7 @@ impl FromStr for DatabaseId {
     }
 }
 
-/// What one cell calls a database in its log, its files and its history. A database gets a new one with each move.
+/// A database's internal id in one cell's Raft log, files and archive. It changes whenever the database moves to another cell.
 ///
 /// The catalogue converts between this and the [`DatabaseId`] that clients know.
 #[derive(

@@ -1,7 +1,7 @@
-//! Interactive transactions: they stay open between requests, and run one [`Step`] at a time.
+//! Interactive transactions, which stay open on the leader between requests and run one [`Step`] at a time.
 //!
-//! Only the leader has them. A transaction's id is that of its first request, or else random. The record of its commit has that id as
-//! its request id, so any later leader can report the outcome if the response was lost.
+//! A transaction's id is the id of its first request, or else random. The commit is stored in the Raft log with that id, so if its
+//! response is lost, even a new leader can report whether it committed.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct Step {
     pub database: DatabaseId,
     /// The transaction's id.
     pub transaction: RequestId,
-    /// The number of steps before this one. A step that arrives twice runs once.
+    /// The sequence number of this action within the transaction, from 0. It keeps a retry from running twice.
     pub number: u32,
     /// What to do.
     pub action: Action,
@@ -96,7 +96,7 @@ pub enum StepResult {
     Ended(EndReason),
     /// The step's number is not the next one expected. The transaction is unchanged.
     OutOfOrder,
-    /// This node has no open transactions. It does not lead, so the gateway forwards the step.
+    /// This node is not the leader, so the gateway must forward the request.
     Forward(Why),
 }
 

@@ -1,7 +1,7 @@
-//! What clients, gateways and nodes share: identifiers, positions, bookmarks, SQL values and tokens, D1's JSON, the
-//! transaction record, and the trait [`Node`].
+//! Types shared by clients and nodes: identifiers, positions, bookmarks, SQL values and tokens, D1's JSON, the transaction record,
+//! and the trait [`Node`].
 //!
-//! This crate has no I/O, no async runtime and no database engine. The formats of the log, the replica stream and the history
+//! This crate has no I/O, no async runtime and no database engine. The formats of the Raft log, the replica stream and the archive
 //! are in the crates that write them.
 
 #![warn(missing_docs)]

@@ -1,10 +1,10 @@
-//! Watched queries: reads with an ETag, and live queries.
+//! Queries whose results a node watches for changes: cacheable HTTP reads with an ETag, and live queries over a WebSocket.
 //!
 //! | for | see |
 //! |---|---|
 //! | the messages of a socket | [`ClientMessage`], [`ServerMessage`] |
-//! | what a gateway asks of its node | [`QuerySource`], [`Subscription`] |
-//! | an answer and its name | [`Body`], [`ETag`] |
+//! | the node's interface for the HTTP layer | [`QuerySource`], [`Subscription`] |
+//! | a query result and its hash | [`Body`], [`ETag`] |
 
 mod body;
 mod message;

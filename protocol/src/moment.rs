@@ -15,9 +15,9 @@ use crate::position::{Epoch, Position, Seq};
 /// A number with this many digits is in seconds, and any other in milliseconds, as in wrangler.
 const SECONDS_DIGITS: usize = 10;
 
-const FORMS: &str = "write '5m ago', '2026-12-26 09:46', '2026-12-26T09:46:00+01:00', a bookmark, or its short form such as 1.42";
+const SYNTAX_HINT: &str = "write '5m ago', '2026-12-26 09:46', '2026-12-26T09:46:00+01:00', a bookmark, or its short form such as 1.42";
 
-/// A state of a database, as a user names it. The leader finds out which state that is.
+/// A user's reference to a database state, by time or bookmark. The leader resolves it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     /// The state that was the newest at this time, in milliseconds since 1970.
@@ -104,7 +104,7 @@ fn parse(text: &str, zone: &TimeZone) -> Result<Moment, String> {
     if let Some(since) = strict.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
         return Ok(Moment::Time(millis(since)));
     }
-    let time_ms = time(text, zone)?.as_millisecond().try_into();
+    let time_ms = parse_time(text, zone)?.as_millisecond().try_into();
     time_ms
         .map(Moment::Time)
         .map_err(|_| "it is before 1970".to_owned())
@@ -119,7 +119,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn time(text: &str, zone: &TimeZone) -> Result<Timestamp, String> {
+fn parse_time(text: &str, zone: &TimeZone) -> Result<Timestamp, String> {
     let text = join_offset(text);
     if let Ok(time) = text.parse() {
         return Ok(time);
@@ -129,7 +129,7 @@ fn time(text: &str, zone: &TimeZone) -> Result<Timestamp, String> {
         let zoned = text.parse::<ZonedDateTime>();
         return Ok(zoned.map_err(|error| error.to_string())?.timestamp());
     }
-    let local: DateTime = text.parse().map_err(|_| FORMS)?;
+    let local: DateTime = text.parse().map_err(|_| SYNTAX_HINT)?;
     let times = zone.to_ambiguous_timestamp(local);
     if times.is_ambiguous() {
         return Err(
@@ -254,14 +254,14 @@ mod tests {
     #[test]
     fn doubtful_texts_are_refused_by_name() {
         for (text, reason) in [
-            ("", FORMS),
-            ("yesterday", FORMS),
-            ("5m", FORMS),
-            ("26.12.2026", FORMS),
-            ("2026-02-30 09:46", FORMS),
-            ("2026-12-26 09:46 PM", FORMS),
-            ("2026-12-26 09:46 10", FORMS),
-            ("99999999999999999999", FORMS),
+            ("", SYNTAX_HINT),
+            ("yesterday", SYNTAX_HINT),
+            ("5m", SYNTAX_HINT),
+            ("26.12.2026", SYNTAX_HINT),
+            ("2026-02-30 09:46", SYNTAX_HINT),
+            ("2026-12-26 09:46 PM", SYNTAX_HINT),
+            ("2026-12-26 09:46 10", SYNTAX_HINT),
+            ("99999999999999999999", SYNTAX_HINT),
             ("2026-12-26T09:46[No/Where]", "No/Where"),
             ("5 ago", "unit"),
             ("1969-01-01 00:00", "before 1970"),

@@ -37,17 +37,16 @@ use crate::retry::Retry;
 use crate::rights::Rights;
 use crate::value::Statement;
 
-/// The request context that is passed from the gateway down to SQLite: the caller's rights, the deadline and the request id.
+/// The request context that is passed from the gateway down to SQLite: the caller's permissions, the deadline and the request id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// The caller's rights on the database that the request is about. Without the right to write, statements are refused
-    /// before they reach the writer's SQLite, whatever their SQL says.
+    /// The caller's permissions on the database. Without write permission, no statement reaches the write connection.
     pub rights: Rights,
-    /// The deadline. It is on the runtime's clock, so only `tidemark_host::Deadline` compares it with the present.
+    /// The deadline, on Tokio's clock, which a simulation controls. Check it only through `tidemark_host::Deadline`.
     pub expires: Instant,
     /// The time that was left when the node was called, for error messages.
     pub limit: Duration,
-    /// The id of the request, if it has one. A retry with the same id counts once.
+    /// The request's idempotency key, if any. Retries with the same id take effect only once.
     pub request: Option<RequestId>,
 }
 
@@ -111,10 +110,10 @@ impl Execute {
     }
 }
 
-/// How the statements of a request are interpreted.
+/// Whether SQL runs as an ordinary request or as a script, such as an imported file.
 ///
-/// `PRAGMA foreign_keys = off` takes effect among the PRAGMAs that a request begins with, and in a file outside of its own
-/// `BEGIN` and `COMMIT`. Unless the client has a connection, the statements then commit only if no foreign key is violated.
+/// `PRAGMA foreign_keys = off` works only among a request's leading PRAGMAs, or outside a script's `BEGIN` … `COMMIT`. Foreign keys
+/// are then still checked at commit, unless the client uses a stateful connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rules {
     /// The statements run in one transaction, which they may not begin or end.

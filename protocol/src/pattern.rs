@@ -72,7 +72,7 @@ impl NamePattern {
 
     /// Whether this matches every name that `other` can match.
     pub fn covers(&self, other: &Self) -> bool {
-        // No part has a star, so only a star of this pattern can match one of the other.
+        // Treat `other` as a literal name. Each `*` in it can then be matched only by a `*` in this pattern.
         self.matches(&other.to_string())
     }
 }

@@ -127,9 +127,9 @@ impl Cells {
         self.all.values().find(has).map(|cell| cell.id)
     }
 
-    /// Chooses among the open cells that the jurisdiction allows. Within a region, a hash of the name decides.
+    /// Chooses a cell for a database, among those that accept databases and satisfy its jurisdiction. The name's hash breaks ties.
     ///
-    /// With a `fallback` the wanted region is only a hint: `fallback` is tried next, then the region of the lowest-numbered cell.
+    /// If `fallback` is set and the requested region has no such cell, tries `fallback`, then the region of the lowest-numbered cell.
     pub fn choose(
         &self,
         name: &str,

@@ -1,22 +1,20 @@
-//! A position names a state of a database by its epoch, its sequence number and the checksum of its content.
+//! A position identifies a state of a database by its epoch, its sequence number and the checksum of its content.
 //!
-//! ```text
-//! acknowledged <= tip                    (per database, on the primary)
-//! applied(replica) <= acknowledged       (of the same epoch)
-//! ```
+//! Within an epoch, a replica's applied position never passes the leader's acknowledged position, which never passes the leader's
+//! newest executed one.
 
 use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a database page. Fixed: the log, the stream and the page hashes are in these units.
+/// The page size in bytes. It is fixed, because the Raft log, the replica stream and the page hashes depend on it.
 pub const PAGE_SIZE: usize = 4096;
 
 /// Number of a page in its database file, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, derive_more::Display)]
 pub struct PageNo(pub u32);
 
-/// Numbers the histories of a database. A restore or a disaster recovery begins a higher epoch.
+/// A database's timeline number. A restore or a disaster recovery starts a higher one.
 #[derive(
     Clone,
     Copy,

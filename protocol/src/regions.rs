@@ -1,8 +1,8 @@
-//! Which regions there are, and which jurisdictions they lie in.
+//! The regions of a cluster, and their jurisdictions: data residency zones such as `eu`.
 //!
-//! A database with a jurisdiction is stored only in that jurisdiction's regions. A cell creates it only if all members are
-//! there, and ships it only to replicas there. A replica elsewhere that receives it anyway keeps nothing. An unlisted region is
-//! in no jurisdiction. All nodes of a cluster need the same list.
+//! A database with a jurisdiction may be stored only in that jurisdiction's regions. So all voters of its cell must be there, and it
+//! is sent only to replicas there. Any other replica discards it. A region that is not configured belongs to no jurisdiction. All
+//! nodes must have the same configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +82,7 @@ impl Regions {
         JURISDICTIONS.into_iter().chain(configured).collect()
     }
 
-    /// Whether a leader in `region` may make this database. The leader checks the other members itself.
+    /// Validates a new database's location hint and jurisdiction for a leader in `region`. The caller checks the other voters.
     pub fn check(&self, create: &CreateDatabase, region: &Region) -> Result<(), Failure> {
         if let Some(hint) = &create.primary_location_hint {
             let own = self.0.keys().chain([region]);

@@ -1,12 +1,10 @@
-//! Writes SQLite's rows as D1's JSON, without building a tree.
+//! Serializes query results directly into the JSON of Cloudflare D1's API.
 //!
-//! The engine reports statements and rows to a [`ResultSink`]. [`Renderer`] is the sink that writes the `result` array of D1's
-//! answers. It has one element for each statement or text: `{"results":…,"success":true,"meta":{…}}`.
+//! The engine passes statements and rows to a [`ResultSink`]. [`Renderer`] is the sink that writes the response's `result` array,
+//! with one element per statement or SQL string: `{"results":…,"success":true,"meta":{…}}`.
 //!
-//! This is the hot path of every read: cells are written straight into one growing buffer and nothing
-//! is allocated per cell or per row. Between statements the buffer is always a complete JSON array
-//! (the next statement overwrites the closing bracket), which is what makes [`ResultSink::recorded`]
-//! free.
+//! This is the hot path of every read, so values go into one buffer, with no allocation per value or row. The array is closed after
+//! each statement and reopened for the next, so [`ResultSink::recorded`] can return valid JSON without copying.
 
 mod hrana;
 pub mod json;
@@ -122,13 +120,13 @@ pub trait ResultSink {
         Ok(())
     }
 
-    /// Called after each row and each statement. A sink that keeps a large answer reserves its memory here.
+    /// Called after each row and statement, so that the sink can charge its buffer to the node's memory budget.
     fn reserve(&mut self, memory: &AnswerMemory<'_>) -> Result<(), AnswerLimit> {
         let _ = memory;
         Ok(())
     }
 
-    /// Called before `cell` for a long value, which may take six times its size in the answer.
+    /// Charges a long value to the memory budget before `cell` writes it. JSON escaping may make it six times larger.
     fn reserve_cell(
         &mut self,
         index: usize,
@@ -433,7 +431,7 @@ impl Renderer {
     /// The finished `result` array.
     pub fn finish(self) -> Rendered {
         Rendered {
-            results: self.reservation.keep(self.out),
+            results: self.reservation.attach_to(self.out),
             tally: self.tally,
             connection: self.connection,
         }
@@ -654,7 +652,7 @@ impl ResultSink for Renderer {
 
     #[inline]
     fn reserve(&mut self, memory: &AnswerMemory<'_>) -> Result<(), AnswerLimit> {
-        self.reservation.hold(self.out.len(), memory)
+        self.reservation.grow_to(self.out.len(), memory)
     }
 
     fn reserve_cell(
@@ -676,7 +674,7 @@ impl ResultSink for Renderer {
         self.check_room(bytes)?;
         // Reserve some slack, so that the bytes after the last long value do not double the buffer.
         let more = bytes + CAPACITY_INITIAL;
-        self.reservation.hold(self.out.len() + more, memory)?;
+        self.reservation.grow_to(self.out.len() + more, memory)?;
         self.out.reserve(more);
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! The age of a retry, from which a node decides whether the first attempt's request id may have expired.
+//! Rejects retries that are too old to deduplicate. Nodes keep request ids for a limited time, after which a write could run twice.
 //!
-//! The client measures the age up to the moment of sending. The node adds the time since then, because the client's machine may sleep
-//! while the request is on its way. A first try states no age, so a wrong clock cannot cause its refusal.
+//! With each retry, the client sends the time since its first attempt and a timestamp. The node adds the time since that timestamp,
+//! in case the client was suspended while sending. First attempts have no such header, so clock skew cannot make them fail.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ pub struct Retry {
 impl Retry {
     /// The maximum age of a retry that Tidemark's clients send.
     pub const SENT_AGE_MAX: Duration = Duration::from_secs(10 * 60);
-    /// The maximum age of a retry that a node accepts. The request may then wait 2 minutes, and request ids are kept for 15.
+    /// The maximum age of a retry that a node accepts. With up to 2 minutes of queueing, it stays within the 15 minutes that ids are kept.
     pub const ADMITTED_AGE_MAX: Duration = Duration::from_secs(12 * 60);
 
     /// Fails with an unknown outcome unless the first try is younger than `remembered`.

@@ -15,15 +15,15 @@ pub enum Right {
     Write,
     /// Change the schema. Implies `Write`, since dropping a table deletes its rows.
     Schema,
-    /// Create, delete and configure databases, and verify their copies. Implies no right to their content.
+    /// Create, delete and configure databases, and verify their copies. Grants no access to their content.
     Administer,
 }
 
 impl Right {
-    /// Every right.
+    /// All permissions.
     pub const ALL: [Right; 4] = [Self::Read, Self::Write, Self::Schema, Self::Administer];
 
-    /// Returns the right's name in tokens and messages.
+    /// Returns the permission's name in tokens and messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -33,7 +33,7 @@ impl Right {
         }
     }
 
-    /// Returns the bit mask of this right and of the rights that it implies.
+    /// Returns the bit mask of this permission and those that it implies.
     const fn bits(self) -> u8 {
         match self {
             Self::Read => 0b0001,
@@ -50,7 +50,7 @@ impl fmt::Display for Right {
     }
 }
 
-/// The text is not the name of a right.
+/// The text is not the name of a permission.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{text}' is none of read, write, schema and administer")]
 pub struct RightError {
@@ -68,14 +68,14 @@ impl FromStr for Right {
     }
 }
 
-/// A set of rights. Empty by default.
+/// A set of permissions. Empty by default.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Rights(u8);
 
 impl Rights {
-    /// No rights.
+    /// No permissions.
     pub const NONE: Self = Self(0);
-    /// Every right.
+    /// All permissions.
     pub const ALL: Self = Self(0b1111);
 
     /// Whether the set includes `right`.

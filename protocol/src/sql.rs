@@ -1,10 +1,10 @@
-//! The tokenizer of SQL. It splits a text as SQLite does: into tokens, and into statements.
+//! Splits SQL into tokens and statements by SQLite's rules, without parsing it.
 //!
-//! The engine, the gateway and the shell all use it, so they agree on where a statement ends. Only SQLite knows what a statement
-//! means. The engine's tests compare the ends of statements with `sqlite3_complete`.
+//! The engine, the gateway and the shell share this tokenizer, so they agree on where a statement ends. The engine's tests compare it
+//! with `sqlite3_complete`.
 //!
-//! There is one difference. Texts copied from web pages have Unicode spaces between their words, above all U+00A0. SQLite treats them
-//! as letters. Here they are whitespace, and the engine replaces them with ASCII spaces before SQLite sees them.
+//! Unlike SQLite, it treats Unicode spaces such as U+00A0 as whitespace, because SQL copied from web pages often has them. The engine
+//! replaces them with ASCII spaces before calling SQLite.
 
 mod read_only;
 
@@ -87,7 +87,7 @@ pub fn is_complete(sql: &str) -> bool {
 /// Returns the text from its first token on, without the spaces and comments before it.
 #[inline]
 pub fn skip_blank(mut sql: &str) -> &str {
-    while let Some(bytes) = blank(sql.as_bytes()) {
+    while let Some(bytes) = blank_len(sql.as_bytes()) {
         sql = &sql[bytes..];
     }
     sql
@@ -106,7 +106,7 @@ pub fn skip_to_statement(sql: &str) -> &str {
 /// If a text ends inside a comment, returns what would close that comment.
 pub fn comment_closer(sql: &str) -> Option<&'static str> {
     let mut rest = &sql.as_bytes()[tokens(sql).last().map_or(0, |last| last.end())..];
-    while let Some(bytes) = blank(rest).filter(|bytes| *bytes < rest.len()) {
+    while let Some(bytes) = blank_len(rest).filter(|bytes| *bytes < rest.len()) {
         rest = &rest[bytes..];
     }
     match rest {
@@ -134,19 +134,19 @@ pub fn unquoted(token: &str) -> Cow<'_, str> {
 ///
 /// It takes bytes, so that a caller can change the text between two tokens.
 pub fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
-    if let Some(bytes) = blank(text) {
+    if let Some(bytes) = blank_len(text) {
         return Some((TokenKind::Blank, bytes));
     }
     Some(match text {
         [] => return None,
-        [b'\'', ..] => quoted(text, 1, b'\'', TokenKind::Literal),
-        [b'x' | b'X', b'\'', ..] => quoted(text, 2, b'\'', TokenKind::Literal),
-        [quote @ (b'"' | b'`'), ..] => quoted(text, 1, *quote, TokenKind::Quoted),
-        [b'[', ..] => quoted(text, 1, b']', TokenKind::Quoted),
-        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Literal, number(text)),
+        [b'\'', ..] => scan_quoted(text, 1, b'\'', TokenKind::Literal),
+        [b'x' | b'X', b'\'', ..] => scan_quoted(text, 2, b'\'', TokenKind::Literal),
+        [quote @ (b'"' | b'`'), ..] => scan_quoted(text, 1, *quote, TokenKind::Quoted),
+        [b'[', ..] => scan_quoted(text, 1, b']', TokenKind::Quoted),
+        [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => (TokenKind::Literal, number_len(text)),
         [b'?', rest @ ..] => (TokenKind::Parameter, 1 + digits(rest)),
-        [b'$' | b'@' | b':' | b'#', ..] => variable(text),
-        _ if begins_word(text) => (TokenKind::Word, word(text)),
+        [b'$' | b'@' | b':' | b'#', ..] => scan_variable(text),
+        _ if begins_word(text) => (TokenKind::Word, word_len(text)),
         _ => (TokenKind::Sign, 1),
     })
 }
@@ -204,7 +204,7 @@ impl State {
 
 /// Returns the length of the space or comment that `text` begins with.
 #[inline]
-fn blank(text: &[u8]) -> Option<usize> {
+fn blank_len(text: &[u8]) -> Option<usize> {
     match text {
         [b' ' | b'\t' | b'\n' | b'\x0c' | b'\r', ..] => Some(1),
         [b'-', b'-', ..] => {
@@ -215,13 +215,13 @@ fn blank(text: &[u8]) -> Option<usize> {
             let end = inside.windows(2).position(|pair| pair == b"*/");
             Some(end.map_or(text.len(), |end| end + 4))
         }
-        _ => unicode_space(text),
+        _ => unicode_space_len(text),
     }
 }
 
 /// Returns the length of the non-ASCII space that `text` begins with.
 #[inline]
-fn unicode_space(text: &[u8]) -> Option<usize> {
+fn unicode_space_len(text: &[u8]) -> Option<usize> {
     match text {
         // U+0085, U+00A0
         [0xc2, 0x85 | 0xa0, ..] => Some(2),
@@ -236,7 +236,7 @@ fn unicode_space(text: &[u8]) -> Option<usize> {
 }
 
 /// Reads a token from byte `from` to the quote `close`. A doubled quote stands for itself, but not in brackets.
-fn quoted(text: &[u8], mut from: usize, close: u8, kind: TokenKind) -> (TokenKind, usize) {
+fn scan_quoted(text: &[u8], mut from: usize, close: u8, kind: TokenKind) -> (TokenKind, usize) {
     while let Some(at) = text[from..].iter().position(|byte| *byte == close) {
         from += at + 1;
         if close == b']' || text.get(from) != Some(&close) {
@@ -248,7 +248,7 @@ fn quoted(text: &[u8], mut from: usize, close: u8, kind: TokenKind) -> (TokenKin
 }
 
 /// Returns the length of a number in any notation, including any letters that directly follow it.
-fn number(text: &[u8]) -> usize {
+fn number_len(text: &[u8]) -> usize {
     let is_hex = matches!(text, [b'0', b'x' | b'X', ..]);
     let goes_on = |at: usize| match text[at - 1..] {
         [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => !is_hex,
@@ -269,28 +269,28 @@ fn begins_word(text: &[u8]) -> bool {
         [] => false,
         [b'_' | b'$', ..] => true,
         [first, ..] if first.is_ascii() => first.is_ascii_alphanumeric(),
-        _ => unicode_space(text).is_none(),
+        _ => unicode_space_len(text).is_none(),
     }
 }
 
-fn word(text: &[u8]) -> usize {
+fn word_len(text: &[u8]) -> usize {
     (0..text.len())
         .take_while(|at| begins_word(&text[*at..]))
         .count()
 }
 
 /// Reads `:a`, `@a`, `#a` or `$a`. SQLite also takes `$a::b` and `$a(b)` for one name.
-fn variable(text: &[u8]) -> (TokenKind, usize) {
-    let mut bytes = 1 + word(&text[1..]);
+fn scan_variable(text: &[u8]) -> (TokenKind, usize) {
+    let mut bytes = 1 + word_len(&text[1..]);
     while text[bytes..].starts_with(b"::") {
-        bytes += 2 + word(&text[bytes + 2..]);
+        bytes += 2 + word_len(&text[bytes + 2..]);
     }
     if bytes == 1 {
         return (TokenKind::Sign, 1);
     }
     if text.get(bytes) == Some(&b'(') {
         let is_space =
-            |at: usize| text[at].is_ascii_whitespace() || unicode_space(&text[at..]).is_some();
+            |at: usize| text[at].is_ascii_whitespace() || unicode_space_len(&text[at..]).is_some();
         let end = (bytes..text.len()).find(|at| text[*at] == b')' || is_space(*at));
         bytes = end.map_or(text.len(), |end| end + usize::from(text[end] == b')'));
     }

@@ -1,7 +1,7 @@
-//! Which characters of a user's text must not reach a terminal as they are.
+//! Identifies characters in untrusted text that must be escaped before printing to a terminal.
 
-/// Whether a character makes a terminal show the text around it in another order: the overrides, embeddings, isolates and
-/// marks of direction, and the separators of lines and paragraphs. Letters of right-to-left scripts and joiners do not.
+/// Whether a character can make a terminal reorder the surrounding text: Unicode's bidirectional controls, and its line and paragraph
+/// separators. Right-to-left letters and joiners do not count.
 pub fn reorders_text(character: char) -> bool {
     matches!(
         character,

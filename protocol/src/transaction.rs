@@ -1,10 +1,9 @@
-//! The transaction record: the pages one SQLite commit changed, with the positions before and after.
+//! The transaction record: the pages that one SQLite commit changed, with the database's position before and after.
 //!
-//! The engine encodes a record once, as the pages arrive from SQLite. The same bytes then serve as the payload of a log entry,
-//! as a message to replicas and as a piece of the history. Numbers are little-endian; `docs/internals/formats/common.md` has
-//! the layout.
+//! A record is encoded once, and the same bytes go into the Raft log, to replicas and into the archive. Numbers are little-endian,
+//! and `docs/internals/formats/common.md` has the layout.
 //!
-//! Both sender and receiver keep a large record in a memory-mapped file, so it takes only memory that is spare.
+//! Large records are kept in memory-mapped files, so that the kernel can page them out.
 
 mod buffer;
 mod builder;
@@ -52,8 +51,8 @@ pub struct TransactionHeader {
     pub next: Position,
     /// The client's request id, if it sent one.
     pub request: Option<RequestId>,
-    /// The leader's clock at execution, in milliseconds since 1970. It is 0 in a catch-up delta, which spans many transactions and
-    /// was never proposed.
+    /// The leader's time at execution, in milliseconds since 1970. It is 0 in a record that merges many transactions for catch-up,
+    /// which never goes through Raft.
     pub proposed_at_ms: u64,
     /// The database's page count after the transaction.
     pub pages_after: u32,
@@ -199,7 +198,7 @@ impl Transaction {
         let envelope = Envelope::read(&encoded)?;
         envelope.check_crc(crc32fast::hash(&encoded[CRC_FROM..]))?;
         let mut order = PageOrder::default();
-        order.follow(&encoded);
+        order.scan_pages(&encoded);
         Self::read(encoded, &order, true)
     }
 
@@ -302,7 +301,7 @@ struct PageOrder {
 
 impl PageOrder {
     /// Checks the pages that have arrived since the last call.
-    fn follow(&mut self, record: &[u8]) {
+    fn scan_pages(&mut self, record: &[u8]) {
         let Some(mut page_count) = record.get(PAGE_COUNT_AT..HEADER_BYTES) else {
             return;
         };

@@ -14,9 +14,9 @@ use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
 /// The timeout for reading the whole catalogue.
-const READ_WAIT: Duration = Duration::from_secs(30);
+const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a read is tried again after a temporary failure.
-const RETRY_WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum RefreshError {
@@ -68,7 +68,7 @@ pub(crate) async fn watch_catalogue(
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_WAIT), if retry => {}
+            () = tokio::time::sleep(RETRY_DELAY), if retry => {}
             () = stop.cancelled() => return,
         }
     }
@@ -103,12 +103,12 @@ async fn refresh(
     let (position, reading) = read(state, CatalogueReader::default()).await?;
     state.adopt(reading);
     state.catalogue_read_at.send_replace(Some(position));
-    note_cluster(state, position).await;
+    save_cluster_file(state, position).await;
     Ok(position)
 }
 
 /// Saves the catalogue's cluster id and the epoch of `position` in the cluster file, if that is out of date.
-async fn note_cluster(state: &Arc<ReplicaState>, position: Position) {
+async fn save_cluster_file(state: &Arc<ReplicaState>, position: Position) {
     let Some(cluster) = state.cluster() else {
         return;
     };
@@ -130,7 +130,7 @@ async fn read(
     let copy = state.catalogue_copy.clone().ok_or(RefreshError::Closed)?;
     let open = copy.open().ok_or(RefreshError::Closed)?;
     let read = state.on_thread(move || {
-        let control = Control::until(Instant::now() + READ_WAIT);
+        let control = Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT);
         let statements = reader.statements();
         let position = open.database.read(&statements, &control, &mut reader);
         copy.report_damage(&open.database);

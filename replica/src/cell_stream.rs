@@ -1,8 +1,8 @@
-//! A replica's stream from one cell: where its leader is, its term, the connection and the freshness probes.
+//! The state of a replica's replication stream from one cell: the leader's address, the term, the connection and the freshness probes.
 //!
-//! The replica's *own* cell is the one that `--upstream` names. Its stream is always connected. The stream from another cell is
-//! connected while a [`StreamUse`] of it exists. Terms, epochs, connection numbers and freshness proofs of two cells are never
-//! compared. Copies, queues and threads are shared.
+//! The stream from the replica's *own* cell, which `--upstream` names, is always connected. A stream from another cell is connected
+//! only while a [`StreamUse`] guard exists. Terms, epochs, connection numbers and probe results are meaningful only within one cell.
+//! All streams share the replica's copies, queues and threads.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -42,7 +42,7 @@ pub(crate) struct CellStream {
     pub(crate) upstream: OnceLock<Introduction>,
     /// The number of [`StreamUse`]s.
     uses: watch::Sender<usize>,
-    /// A database whose local state a source lacked. No source is followed until one has that state.
+    /// A database whose local state a source did not have. The replica rejects all sources until one has that state.
     disputed: Mutex<Option<LocalId>>,
     /// The outbox of the current connection.
     outbox: Mutex<Option<Arc<Outbox>>>,
@@ -84,7 +84,7 @@ impl CellStream {
         }))
     }
 
-    /// Whether a source has ever accepted this replica on this stream. A term on disk proves an earlier `Welcome`.
+    /// Whether a source has ever accepted this replica on this stream. A saved term shows that one did before a restart.
     pub(crate) fn was_welcomed(&self) -> bool {
         self.upstream.get().is_some() || self.terms.newest() > Term(0)
     }
@@ -102,7 +102,7 @@ impl CellStream {
     }
 
     /// Waits until a connection is needed, or with `false` until it is no longer needed.
-    pub(crate) async fn wanted(&self, wanted: bool) {
+    pub(crate) async fn wait_until_needed(&self, wanted: bool) {
         let mut uses = self.uses.subscribe();
         drop(uses.wait_for(|uses| self.is_wanted(*uses) == wanted).await);
     }
@@ -148,7 +148,7 @@ impl CellStream {
     }
 
     /// Notes that a source lacked the state of a database, or with `None` that a source was accepted.
-    pub(crate) fn dispute(&self, database: Option<LocalId>) {
+    pub(crate) fn set_disputed(&self, database: Option<LocalId>) {
         *self.disputed.lock() = database;
     }
 

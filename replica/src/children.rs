@@ -4,16 +4,16 @@
 //! follows push each transaction there when it arrives, as a leader does when it commits. Without children none of this exists.
 //!
 //! - **Terms.** A child's stream lasts no longer than the parent's connection to the leader, and has its term.
-//! - **Freshness.** A child's probe counts as confirmed once the leader has answered a later probe of the parent. All that came
-//!   before that answer is in the feed by then. One probe serves all children, and the bound stays on the child's clock.
-//! - **Gaps.** That proof holds only for a database that arrives without a gap. Whatever breaks its stream first sends the children
+//! - **Freshness.** A child sends probes to check that it is up to date. The parent replies once the leader has answered a later
+//!   probe of its own, so all earlier commits are in the feed. One probe serves all children, and each uses only its own clock.
+//! - **Gaps.** The reply is valid only if the parent missed no transaction. So before any gap in a database, it sends the children
 //!   `NotYet` ([`crate::copy::relay`]). They subscribe again, and ignore probe replies for the database meanwhile.
 //! - **A child that is ahead** also gets `NotYet`, never an older image.
-//! - **Registration.** A parent reports a child to the leader, and welcomes it when a later probe is answered. The leader has
-//!   recorded it by then.
+//! - **Registration.** A parent reports a child to the leader, and sends `Welcome` after the reply to a later probe, which shows that
+//!   the leader has registered the child.
 //! - **Crashes.** Nothing about children is on disk. A child has verified all that it serves, and continues at any other source.
 //!
-//! A parent has no history. So it leaves a recovered cell, and any doubt about a state, to the leader.
+//! A parent keeps no past states, so only the leader can check whether a child has diverged, as after a cell's recovery.
 
 mod accept;
 mod source;

@@ -1,7 +1,7 @@
-//! The cluster that this node belongs to, on disk: `data/cluster`, its identifier, a space, an epoch and a newline.
+//! The file `data/cluster`, which stores this node's cluster id and an epoch as one line, separated by a space.
 //!
 //! The catalogue has the same values, and takes precedence. The file is the fallback while the catalogue is damaged, or a restore is
-//! about to replace it. The epoch is the newest one for which no diverged copy is left to set aside.
+//! about to replace it. An epoch is saved only after all local copies that diverge from it have been backed up.
 
 use std::io;
 

@@ -14,7 +14,7 @@ pub const BEHIND_MAX: Duration = Duration::from_secs(30);
 /// VM steps a read may take on the thread that received it, before it is moved to a SQL thread.
 pub(crate) const INLINE_STEPS_MAX: u64 = 2_000;
 /// The timeout for each of connecting, the handshake and the source's `Welcome`.
-pub const CONNECT_WAIT: Duration = Duration::from_secs(5);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// First pause after a lost connection; doubles up to [`BACKOFF_MAX`].
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest pause between two tries to connect.
@@ -22,9 +22,9 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A connection times out after no message for three heartbeat intervals plus this time.
 pub const SILENCE_SLACK: Duration = Duration::from_millis(500);
 /// The timeout for reopening a database that was closed as idle.
-pub(crate) const WAKE_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const REOPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a cell should replace a lost leader, and this replica should find the new one.
-pub(crate) const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
+pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time without a read after which an on-demand copy is no longer replicated.
 pub const COPIES_IDLE: Duration = Duration::from_secs(3600);

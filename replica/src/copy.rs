@@ -3,8 +3,7 @@
 //! 1. The stream client puts what it receives into the inbox, in order ([`DatabaseCopy::send`]).
 //! 2. A strand (a serial job queue) takes the messages in batches and applies them ([`Applier`]).
 //! 3. The strand publishes the copy's status ([`DatabaseCopy::publish`]). Requests that wait for a bookmark watch it.
-//! 4. Requests read from the open database in the slot ([`DatabaseCopy::open`]). The slot is empty while nothing may be read, so
-//!    it never holds a damaged copy.
+//! 4. Requests get the open database from the field `slot` ([`DatabaseCopy::open`]). It is `None` while the copy is closed or damaged.
 //!
 //! ```text
 //! confirmed <= published <= position of the database in the slot <= received
@@ -70,7 +69,7 @@ pub(crate) struct DatabaseCopy {
     measured: Mutex<Option<(u64, u64)>>,
 }
 
-/// An open database, held by the slot and by every read in flight.
+/// An open database, held by its `DatabaseCopy` and by every read in flight.
 #[derive(Debug)]
 pub(crate) struct OpenCopy {
     /// This field comes before `_held`, so the database is dropped before the release is signalled.
@@ -93,7 +92,7 @@ pub(crate) enum Command {
     Connected(Arc<Outbox>),
     /// The connection with this number is down.
     Disconnected(u64),
-    /// Apply a transaction. The permit is its share of the queue's bytes.
+    /// Apply a transaction. The permit counts its bytes against the queue's size limit.
     Transaction(Transaction, Permit),
     /// The source requests page hashes, on the connection with this number.
     NeedHashes(u64, Permit),
@@ -191,8 +190,8 @@ impl DatabaseCopy {
         let waiting = Arc::clone(&copy);
         copy.resources.runtime.spawn(async move {
             for mut status in former {
-                // This wait has no deadline: two copies must not share the files, and every read of the former copy has one. An
-                // error means that the former copy is gone too.
+                // Wait until the former copy has closed the files, which two copies must not share. No timeout is needed, because its
+                // reads all have deadlines. An error means that the former copy was dropped.
                 let closed = |status: &Status| status.condition == Condition::Closed;
                 drop(status.wait_for(closed).await);
             }
@@ -264,7 +263,7 @@ impl DatabaseCopy {
     }
 
     /// Returns the open database, and reopens an idle one. Returns `None` if it cannot be read by `until`.
-    pub(crate) async fn awake(self: &Arc<Self>, until: Instant) -> Option<Arc<OpenCopy>> {
+    pub(crate) async fn ensure_open(self: &Arc<Self>, until: Instant) -> Option<Arc<OpenCopy>> {
         let mut status = self.watch_status();
         loop {
             match status.borrow_and_update().condition {
@@ -304,7 +303,7 @@ impl DatabaseCopy {
     /// Queues a command for the applier.
     pub(crate) fn send(self: &Arc<Self>, command: Command) {
         if matches!(command, Command::NotYet) {
-            self.interrupted();
+            self.record_gap();
         }
         let mut inbox = self.inbox.lock();
         match &command {
@@ -314,7 +313,7 @@ impl DatabaseCopy {
             }
             Command::ImageBegin(position, _) => inbox.tracker.image_begun(*position),
             Command::ImageEnd => inbox.tracker.image_ended(),
-            Command::NeedHashes(..) => inbox.tracker.interrupted(),
+            Command::NeedHashes(..) => inbox.tracker.record_gap(),
             Command::Dropped | Command::NotYet => {
                 inbox.tracker.dropped();
                 inbox.relay.interrupt(self.id);
@@ -391,17 +390,17 @@ impl DatabaseCopy {
     /// Unsubscribes from this database at the source.
     pub(crate) fn unfollow(&self, outbox: &Outbox) {
         let mut inbox = self.inbox.lock();
-        inbox.tracker.unfollowed();
+        inbox.tracker.mark_unfollowed();
         inbox.relay.end(self.id);
         drop(inbox);
         outbox.control(ReplicaMessage::Unfollow { database: self.id });
     }
 
     /// Records that the stream has a gap, even if the command for it still waits for a permit. Returns [`Self::interruptions`].
-    pub(crate) fn interrupted(&self) -> u64 {
+    pub(crate) fn record_gap(&self) -> u64 {
         let proof = self.stream.probes.proof();
         let mut inbox = self.inbox.lock();
-        inbox.tracker.fell_behind(proof);
+        inbox.tracker.mark_behind(proof);
         inbox.relay.interrupt(self.id);
         inbox.interruptions += 1;
         drop(inbox);
@@ -415,8 +414,8 @@ impl DatabaseCopy {
     }
 
     /// Records that the parent replica refuses the database. Reads are forwarded until a source sends it.
-    pub(crate) fn refused(&self) {
-        if self.inbox.lock().tracker.refused() {
+    pub(crate) fn mark_refused(&self) {
+        if self.inbox.lock().tracker.mark_refused() {
             tracing::warn!(
                 db = %self.id,
                 "the parent does not send a database, so its reads are forwarded; unless it was moved or deleted, check the parent's jurisdictions and log"
@@ -426,9 +425,9 @@ impl DatabaseCopy {
 
     /// Invalidates the copy's freshness proofs, here and at children. Call it before the stream stops delivering to the copy, because
     /// the applier may take long to unsubscribe.
-    pub(crate) fn removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         let mut inbox = self.inbox.lock();
-        inbox.tracker.removed();
+        inbox.tracker.mark_removed();
         inbox.relay.end(self.id);
     }
 

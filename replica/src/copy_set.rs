@@ -1,6 +1,6 @@
-//! The copies that a replica follows, by local id, and the order of work on their directories.
+//! The set of database copies that a replica replicates, by local id. It also serializes access to their directories.
 //!
-//! A directory has one user at a time. A copy that was removed uses it until its last read has ended, so the next user waits.
+//! A removed copy keeps its directory until its last read ends. A new copy or a file job for that directory waits until then.
 //!
 //! Lock order: a stream's outbox, then `leaving`, then `copies`, then a copy's own locks.
 
@@ -73,7 +73,7 @@ impl CopySet {
     }
 
     /// Queues blocking work on the directories of databases, behind their other users. Does nothing if one of them has a copy.
-    pub(crate) fn on_files<const N: usize>(
+    pub(crate) fn queue_file_job<const N: usize>(
         &self,
         ids: [LocalId; N],
         work: impl FnOnce([DiskPath; N]) -> io::Result<()> + Send + 'static,
@@ -108,7 +108,7 @@ impl CopySet {
         let Some(copy) = self.get(id) else {
             return false;
         };
-        copy.removed();
+        copy.mark_removed();
         self.copies.write().remove(&id);
         self.resources.metrics.databases.dec();
         leaving.insert(id, copy.watch_status());
@@ -183,7 +183,7 @@ mod tests {
         }
         stream.probes.begin(&outbox);
         stream.probes.ask();
-        stream.probes.answered(1);
+        stream.probes.record_reply(1);
 
         let feed = Arc::new(Feed::new(Pool::new(0)));
         let proves = |it: &DatabaseCopy| (it.freshness().complete.is_some(), it.relay_to(&feed));

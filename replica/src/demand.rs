@@ -1,23 +1,24 @@
-//! Copies on demand: the databases that a replica holds without their cell's catalogue.
+//! On-demand copies: databases that a replica fetches individually. Each has a *listing*, its metadata from its cell's catalogue.
 //!
 //! With `--copies asked` these are all of its copies. With `--copies all` they are those of other cells.
 //!
 //! 1. A read without a copy is forwarded, and counted ([`misses`]).
 //! 2. The replica asks the database's cell for its [`Listing`](tidemark_directory::Listing) ([`lookup`]).
 //! 3. If there were enough reads for its size, and there is disk space, the replica stores the listing ([`files`]) and follows the
-//!    database ([`placing`]). A [pin](pins) or a child needs neither.
-//! 4. The copy *serves* once it has reached the position in its listing. Until then its name is not known here.
+//!    database ([`placing`]). A [pin](pins) or a child replica's request skips both conditions.
+//! 4. The copy *serves* once it has reached the position in its listing. Until then its reads are forwarded.
 //! 5. A copy that is not read for a long time is *paused*: it keeps its files, is not followed and does not serve. Its next read
-//!    begins at step 1, so a name that has gone to another database is noticed. Above the budget, copies are evicted ([`upkeep`]).
+//!    begins at step 1, so a name that has gone to another database is noticed. Above the disk budget, copies are evicted
+//!    ([`upkeep`]).
 //!
 //! # What can go wrong
 //!
-//! - **A listing is stale.** The source sends `Dropped` for a local id that is deleted, moved or not allowed, before it proves
-//!   anything about freshness. The copy stops serving, and is looked up by its UUID. The applier asks the source again every second,
-//!   so a late answer to that does no lasting harm.
+//! - **A listing is stale.** The source sends `Dropped` for a local id that is deleted, moved or not allowed, before its next reply
+//!   to a freshness probe. The copy stops serving, and is looked up by its UUID. The applier resubscribes every second, so an
+//!   outdated reply is soon corrected.
 //! - **The wrong cell answers, or it has lost data.** A lookup that finds nothing deletes nothing. The stream must report `Dropped`
-//!   too, and it accepts only a source of this cluster that has the catalogue of the listings. After a recovery it first sets copies
-//!   aside.
+//!   too, and it accepts only a source of this cluster that has the catalogue of the listings. After a recovery it first backs up the
+//!   affected copies.
 //! - **The replica is killed, or `--copies` changes.** Files without a usable listing are *leftovers*. They are looked up once the
 //!   replica's own cell is accepted, and become paused copies or are removed.
 //!
@@ -113,15 +114,15 @@ impl Demand {
         Some(inspect(&self.table.read().of_uuid(uuid)?.listing.entry))
     }
 
-    /// Returns a database's token restrictions, and queues a refresh if they are old. A source announces changes, but a disconnected
-    /// replica misses them.
+    /// Returns a database's token restrictions. Queues a refresh if they are old, because change notifications are missed while the
+    /// replica is disconnected.
     pub(crate) fn restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
         let table = self.table.read();
         let held = table.of_uuid(uuid)?;
         let (id, restrictions) = (held.id(), held.listing.entry.attributes.restrictions);
         if held.checked.elapsed() >= RESTRICTIONS_AGE_MAX {
             drop(table);
-            self.check(id, |held| held.checked = Instant::now());
+            self.queue_refresh(id, |held| held.checked = Instant::now());
         }
         Some(restrictions)
     }
@@ -180,7 +181,7 @@ impl Demand {
             .table
             .read()
             .find(name_or_id)
-            .filter(|held| held.is_expected())
+            .filter(|held| held.is_active())
         {
             return held.read.set(Instant::now());
         }
@@ -191,15 +192,15 @@ impl Demand {
 
     /// Handles `Dropped` from an accepted source: the copy stops serving reads, and its listing is fetched again.
     pub(crate) fn dropped(&self, id: LocalId) {
-        self.check(id, |held| (held.is_stale, held.was_dropped) = (true, true));
+        self.queue_refresh(id, |held| (held.is_stale, held.was_dropped) = (true, true));
     }
 
     /// Queues a refresh of the listing with this local id.
     pub(crate) fn refresh(&self, id: LocalId) {
-        self.check(id, |_| ());
+        self.queue_refresh(id, |_| ());
     }
 
-    fn check(&self, id: LocalId, note: impl FnOnce(&mut OnDemandCopy)) {
+    fn queue_refresh(&self, id: LocalId, note: impl FnOnce(&mut OnDemandCopy)) {
         let mut table = self.table.write();
         if let Some(held) = table.get_mut(id) {
             note(held);

@@ -1,7 +1,7 @@
 //! Removes a replica's remaining files of erased databases, at an administrator's request.
 //!
-//! A replicated copy is removed when its database is deleted. A paused one would stay until its next lookup, and one that was set
-//! aside for ever.
+//! A replicated copy is removed when its database is deleted. A paused one would stay until its next lookup, and a set-aside copy (a
+//! backup made after a recovery) would stay forever.
 
 use std::io;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use tidemark_protocol::{Bookmark, Call, DatabaseId, Exported, Failure, FailureKi
 use tidemark_replication::read::{export_failure, export_permit};
 use tokio::time::{Instant, timeout_at};
 
-use crate::config::WAKE_WAIT;
+use crate::config::REOPEN_TIMEOUT;
 use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::demand::ReadableCopy;
 use crate::state::ReplicaState;
@@ -22,7 +22,7 @@ pub(crate) async fn export(
     output: DumpOutput,
 ) -> Result<Exported, Failure> {
     let (until, limit) = (Instant::from_std(call.expires), call.limit);
-    let is_fed = |serving: &ReadableCopy| !serving.copy.freshness().is_refused;
+    let is_fed = |serving: &ReadableCopy| !serving.copy.freshness().is_refused_by_parent;
     let Some(ReadableCopy {
         copy, catalogue, ..
     }) = state.serving(database).filter(is_fed)
@@ -34,7 +34,9 @@ pub(crate) async fn export(
         return Err(Failure::unfilled(database));
     }
     let permit = export_permit(&state.environment.budget, "exports")?;
-    let awake = copy.awake(until.min(Instant::now() + WAKE_WAIT)).await;
+    let awake = copy
+        .ensure_open(until.min(Instant::now() + REOPEN_TIMEOUT))
+        .await;
     let Some(open) = awake else {
         let text = format!("the copy of database {database} cannot be read now");
         return Err(Failure::new(FailureKind::Damaged, text));

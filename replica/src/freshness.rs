@@ -9,15 +9,16 @@
 //! staleness <= now - the time at which the probe was sent
 //! ```
 //!
-//! The whole round trip counts, because the probe may have taken no time and the answer all of it. No two clocks are compared. The
-//! source's lease assumes that the voters' clocks run at about the same speed, as every read at a leader does. If the source is
-//! paused, the answer is late and the bound is large. If the replica is paused, its own clock has advanced. That clock is the
-//! monotonic one, which stops while the whole machine is suspended: such a machine must not be read from until the bound has passed.
+//! The bound includes the whole round trip, because the replica cannot know when in it the source replied. No two clocks are
+//! compared. The source's lease assumes that the voters' clocks run at about the same speed, as every read at a leader does. If the
+//! source is paused, the answer is late and the bound is large. If the replica is paused, its own clock has advanced. That clock is
+//! the monotonic one, which stops while the whole machine is suspended: such a machine must not be read from until the bound has
+//! passed.
 //!
-//! A parent answers a child after a later probe of its own was answered. It sends one at once only if a read waits at the child, so
-//! idle children cost the leader nothing.
+//! A parent replica answers a child's probe once the leader has answered a later probe of the parent. It sends an extra probe only if
+//! a read waits at the child, so idle children cost the leader nothing.
 //!
-//! After the connection is lost, the last proof stays valid and the bound grows with time.
+//! After the connection is lost, the last answer stays valid and the bound grows with time.
 //!
 //! The shortest time that an answer takes is the round trip. Any longer time shows the stream's lag: see [`Forecast`].
 
@@ -113,8 +114,8 @@ impl FreshnessProbes {
             return;
         }
         if state.unanswered.len() >= UNANSWERED_MAX {
-            // Drop the second-oldest probe, since the source ignores those that it cannot confirm. A late reply to it counts from the
-            // probe before it. The oldest stays, because it shows how long there has been no reply.
+            // Make room by dropping the second-oldest probe. If it is answered after all, the earlier probe's send time is used,
+            // which is safe. Keep the oldest, because it shows how long there has been no reply.
             state.unanswered.remove(1);
         }
         state.next += 1;
@@ -145,7 +146,7 @@ impl FreshnessProbes {
     }
 
     /// Resolves when a probe is answered that was sent after this call. With `is_urgent`, one is sent now.
-    pub(crate) fn later_answer(&self, is_urgent: bool) -> impl Future<Output = ()> + use<'_> {
+    pub(crate) fn wait_for_new_probe(&self, is_urgent: bool) -> impl Future<Output = ()> + use<'_> {
         let sent = self.state.lock().next;
         if is_urgent {
             self.ask();
@@ -154,7 +155,7 @@ impl FreshnessProbes {
     }
 
     /// Records the reply to a probe. Every earlier message must already be in its database's inbox.
-    pub(crate) fn answered(&self, stamp: u64) {
+    pub(crate) fn record_reply(&self, stamp: u64) {
         let mut state = self.state.lock();
         let mut at = None;
         while let Some((_, asked)) = state
@@ -230,13 +231,13 @@ mod tests {
             probes.ask();
         };
         ask();
-        probes.answered(1);
+        probes.record_reply(1);
         let round_trip = probes.forecast().round_trip.expect("an answer came");
         ask();
         probes.state.lock().unanswered[0].1 -= Duration::from_millis(30);
         let waiting = probes.forecast();
         assert!(waiting.delay >= Duration::from_millis(30), "{waiting:?}");
-        probes.answered(2);
+        probes.record_reply(2);
         let forecast = probes.forecast();
         assert!(forecast.delay >= Duration::from_millis(30), "{forecast:?}");
         assert!(
@@ -265,12 +266,12 @@ mod tests {
         assert_eq!(probes.state.lock().unanswered.len(), UNANSWERED_MAX);
         let first = probes.state.lock().unanswered[0];
         assert_eq!(first.0, 1, "it says since when there was no answer");
-        // A reply to a probe that is no longer tracked counts from the tracked probe before it.
-        probes.answered(max / 2);
+        // A reply to a probe that is no longer tracked uses the send time of the tracked probe before it.
+        probes.record_reply(max / 2);
         assert!(probes.proof().is_some_and(|proof| proof.at == first.1));
         let asked = Instant::now();
         ask();
-        probes.answered(max * 2 + 1);
+        probes.record_reply(max * 2 + 1);
         assert!(probes.proof().is_some_and(|proof| proof.at >= asked));
         assert!(probes.state.lock().unanswered.is_empty());
     }
@@ -285,10 +286,10 @@ mod tests {
             asked = Instant::now();
             probes.ask();
         }
-        probes.answered(3);
+        probes.record_reply(3);
         assert!(probes.proof().is_some_and(|proof| proof.at >= asked));
         let before = probes.proof();
-        probes.answered(2);
+        probes.record_reply(2);
         assert_eq!(probes.proof(), before, "answered already");
     }
 }

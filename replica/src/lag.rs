@@ -3,12 +3,11 @@
 //! A copy is behind from when it needs an image until it has received all that was committed. The whole stream is behind by the
 //! time that its last probe took.
 //!
-//! `/ready` should fail only if another replica may do better. So three things do not count for it:
+//! `/ready` should fail only if another replica may do better. So it ignores lag in three cases:
 //!
-//! - The first image of a database that is new, or that was current until then. An import or a restore causes that at all
-//!   replicas at once.
+//! - The first image transfer of a new or previously up-to-date database. An import or a restore causes that at all replicas at once.
 //! - A copy on demand. Another replica may not have it at all.
-//! - Anything while there is no source. The cell may be down, and only replicas can then serve reads.
+//! - The replica is disconnected. The cell may be down, and only replicas can then serve reads.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -18,18 +17,21 @@ use prometheus_client::encoding::DescriptorEncoder;
 use tidemark_host::Scrape;
 use tidemark_protocol::{Failure, LocalId};
 
-use crate::config::SUCCESSOR_WAIT;
+use crate::config::FAILOVER_TIMEOUT;
 use crate::freshness::Behind;
 use crate::state::ReplicaState;
 
 /// Fails if clients should go to another node.
 pub(crate) fn check_lag(state: &ReplicaState) -> Result<(), Failure> {
     // Without a source for this long, the cell may be down, so stay ready. A brief disconnect does not count.
-    if state.own.disconnected_for() > SUCCESSOR_WAIT {
+    if state.own.disconnected_for() > FAILOVER_TIMEOUT {
         return Ok(());
     }
     let copies = copies_behind(state);
-    let lag = lag(state, copies.iter().filter(|copy| !copy.is_shared));
+    let lag = lag(
+        state,
+        copies.iter().filter(|copy| !copy.affects_all_replicas),
+    );
     let max = state.config.behind_max;
     if lag <= max {
         return Ok(());
@@ -46,7 +48,7 @@ fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
     let is_behind = |database: &LocalId| {
         let behind = state.copy(*database).and_then(|copy| {
             let mut behind = copy.behind()?;
-            behind.is_shared |= !copy.stream().holds_catalogue;
+            behind.affects_all_replicas |= !copy.stream().holds_catalogue;
             Some(behind)
         });
         all.extend(behind);

@@ -21,8 +21,8 @@
 //!
 //! - No reader sees content before its checksum was verified, and none reads a damaged copy.
 //! - Nothing of an older term than the newest seen is applied, even after a restart.
-//! - No session gets less than its bookmark.
-//! - No source overwrites a state that it is known to lack, unless that state was set aside.
+//! - No session reads a state older than its bookmark.
+//! - No local state that the source is known to lack is overwritten, unless it was backed up first.
 
 mod catalogue_reader;
 mod cell_stream;
@@ -55,7 +55,7 @@ mod upstream;
 mod watched;
 
 pub use config::{
-    BACKOFF_MAX, BEHIND_MAX, CONNECT_WAIT, COPIES_IDLE, ReplicaConfig, SILENCE_SLACK,
+    BACKOFF_MAX, BEHIND_MAX, CONNECT_TIMEOUT, COPIES_IDLE, ReplicaConfig, SILENCE_SLACK,
 };
 pub use demand::files::{is_stored_file, stored_listing};
 pub use inspect::inspect;

@@ -22,7 +22,7 @@ use tidemark_protocol::{
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
-use crate::config::{SUCCESSOR_WAIT, WAKE_WAIT};
+use crate::config::{FAILOVER_TIMEOUT, REOPEN_TIMEOUT};
 use crate::copy::DatabaseCopy;
 use crate::demand::ReadableCopy;
 use crate::replica::Replica;
@@ -72,7 +72,7 @@ impl Lists for Replica {
         {
             if copy.is_unmeasured() {
                 // Open the copy to measure it. If that fails, it is reported as empty.
-                copy.awake(Instant::now() + WAKE_WAIT).await;
+                copy.ensure_open(Instant::now() + REOPEN_TIMEOUT).await;
             }
             if copy.lacks_first_state(&catalogue).is_some() {
                 return Err(Failure::unfilled(entry.uuid));
@@ -142,7 +142,7 @@ impl Lists for Replica {
             .copies()
             .iter()
             .filter(|copy| !is_unfinished(copy.id()) && !is_second(copy.id()))
-            .filter(|copy| !(is_child && copy.freshness().is_refused))
+            .filter(|copy| !(is_child && copy.freshness().is_refused_by_parent))
             .map(|copy| {
                 // A read may have found damage that the applier has not processed yet.
                 let found = copy
@@ -270,7 +270,7 @@ impl Health for Replica {
     }
 
     fn election_wait(&self) -> Duration {
-        SUCCESSOR_WAIT.saturating_sub(self.state.own.disconnected_for())
+        FAILOVER_TIMEOUT.saturating_sub(self.state.own.disconnected_for())
     }
 
     fn check_lag(&self) -> Result<(), Failure> {
@@ -290,7 +290,7 @@ impl Replica {
             let message = format!("database {database} is not on this replica");
             return Err(Failure::new(FailureKind::NoDatabase, message));
         };
-        let Some(open) = copy.awake(Instant::now() + WAKE_WAIT).await else {
+        let Some(open) = copy.ensure_open(Instant::now() + REOPEN_TIMEOUT).await else {
             let message = format!("the copy of database {database} cannot be read now");
             return Err(Failure::new(FailureKind::Damaged, message));
         };

@@ -1,6 +1,6 @@
 //! The messages that wait to be sent to the source on one connection.
 //!
-//! Appliers add messages without waiting, and the connection's writer takes them out. Every part is bounded: one confirmation and
+//! Appliers add messages without waiting, and the connection's writer takes them out. Every part is bounded: one acknowledgement and
 //! a few control messages per database, one echo, one probe, and one list of hashes per running resynchronisation.
 
 use std::collections::{HashMap, VecDeque};
@@ -45,7 +45,7 @@ pub(crate) struct Welcome {
 struct Queues {
     echo: Option<u64>,
     controls: VecDeque<ReplicaMessage>,
-    /// The newest probe. It is sent after the control messages and the list of children, because it covers them.
+    /// The newest freshness probe. It is sent after the control messages and the list of children, so its reply acknowledges them.
     ask: Option<u64>,
     hashes: VecDeque<HashList>,
     /// The newest list of children, and whether it has yet to be sent.
@@ -108,7 +108,7 @@ impl Outbox {
         });
     }
 
-    /// Queues the confirmation that readers of the database see this state.
+    /// Queues the acknowledgement that the database is applied up to `position`.
     pub(crate) fn confirm(&self, database: LocalId, position: Position) {
         self.put(|waiting| waiting.confirmations.insert(database, position));
     }
@@ -171,7 +171,7 @@ impl Outbox {
     }
 
     /// Resolves when there may be a message to send.
-    pub(crate) async fn filled(&self) {
+    pub(crate) async fn wait_for_message(&self) {
         self.filled.notified().await;
     }
 

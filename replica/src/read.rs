@@ -3,8 +3,8 @@
 //! A replica also answers reads with a bound on staleness: it waits until its copy is proved to be that fresh. It waits only as long
 //! as that is expected to be faster than forwarding. [`decide`] decides both.
 //!
-//! SQLite may refuse a write before it finds that the statement writes. So a replica forwards what SQLite cannot compile while a
-//! leader is reachable. It also forwards every refused request that has an id, which may be the retry of a write.
+//! A statement that fails to compile may be a write that needs a newer schema, so it is forwarded if a leader is reachable. A request
+//! with an id is forwarded after any SQL error, because it may be the retry of a write that already committed.
 
 mod decision;
 
@@ -24,7 +24,7 @@ use tokio::time::{sleep_until, timeout_at};
 use tracing::Instrument;
 
 use self::decision::{Decision, Miss, Requirement, check_position, decide};
-use crate::config::{INLINE_STEPS_MAX, SUCCESSOR_WAIT};
+use crate::config::{FAILOVER_TIMEOUT, INLINE_STEPS_MAX};
 use crate::copy::{Command, DatabaseCopy, OpenCopy};
 use crate::copy_status::Status;
 use crate::demand::ReadableCopy;
@@ -114,7 +114,7 @@ impl LocalCopy for ReplicaCopy<'_> {
     }
 
     fn has_leader(&self) -> bool {
-        self.copy.stream().disconnected_for() < SUCCESSOR_WAIT
+        self.copy.stream().disconnected_for() < FAILOVER_TIMEOUT
     }
 
     fn is_empty(&self) -> bool {
@@ -150,12 +150,12 @@ impl LocalCopy for ReplicaCopy<'_> {
                 Decision::Miss(miss) => {
                     if miss != Miss::Gone
                         && request.on_miss == OnMiss::Stale
-                        && let Some(open) = self.copy.awake(expires.into()).await
+                        && let Some(open) = self.copy.ensure_open(expires.into()).await
                     {
                         self.wanted = None;
                         break open;
                     }
-                    return Err(self.refused(request, miss));
+                    return Err(self.forward_or_fail(request, miss));
                 }
                 Decision::Forward(_) => {
                     self.state.metrics().wait("hopeless", self.begun.elapsed());
@@ -190,7 +190,7 @@ impl LocalCopy for ReplicaCopy<'_> {
             ReadError::Sql(error) => {
                 if error.is_file_error() {
                     self.copy.send(Command::Verify);
-                    return self.damaged(request, &error.message);
+                    return self.decline_as_damaged(request, &error.message);
                 }
                 // Only the leader can check whether an earlier attempt took effect, so forward a possible retry regardless of `on_miss`.
                 let may_be_a_retry = request.call.request.is_some();
@@ -211,11 +211,11 @@ impl LocalCopy for ReplicaCopy<'_> {
                 let open = self.copy.peek();
                 let cause = open.as_ref().and_then(|open| open.database.damage());
                 let cause = cause.unwrap_or("its content is not what its position says");
-                return self.damaged(request, cause);
+                return self.decline_as_damaged(request, cause);
             }
             ReadError::Storage(cause) => {
                 self.copy.send(Command::Verify);
-                return self.damaged(request, &cause.to_string());
+                return self.decline_as_damaged(request, &cause.to_string());
             }
             _ => FailureKind::Internal,
         };
@@ -226,7 +226,7 @@ impl LocalCopy for ReplicaCopy<'_> {
         if let Some(miss) = check_position(position, self.wanted, request.on_miss) {
             // The copy was replaced between the wait and the read.
             tracing::warn!(db = %self.id(), %position, wanted = ?self.wanted, "read went back");
-            return Err(self.refused(request, miss));
+            return Err(self.forward_or_fail(request, miss));
         }
         // The recovery of a lost cell begins a new epoch, and may have lost the bookmark's state.
         if let Some(wanted) = self.wanted.filter(|wanted| wanted.epoch < position.epoch) {
@@ -239,8 +239,8 @@ impl LocalCopy for ReplicaCopy<'_> {
                 }
                 None => {}
             }
-            let Some(catalogue) = Box::pin(self.catalogue_for(request, position)).await else {
-                return Err(self.refused(request, Miss::Behind { reached: position }));
+            let Some(catalogue) = Box::pin(self.wait_for_catalogue(request, position)).await else {
+                return Err(self.forward_or_fail(request, Miss::Behind { reached: position }));
             };
             if read::needs_history(self, &catalogue, request, wanted)? {
                 return Err(Declined::Forward(Why::Bookmark));
@@ -255,7 +255,7 @@ impl ReplicaCopy<'_> {
     fn decide(&mut self, request: &Execute, may_wait: bool) -> Decision {
         let probes = &self.copy.stream().probes;
         let freshness = self.copy.freshness();
-        if freshness.is_refused {
+        if freshness.is_refused_by_parent {
             return Decision::Miss(Miss::Gone);
         }
         self.staleness = freshness.complete.map(|at| at.elapsed());
@@ -305,7 +305,7 @@ impl ReplicaCopy<'_> {
             if on_miss == OnMiss::Stale {
                 self.copy.touch();
                 if is_asleep {
-                    files = files.or_else(|| budget.try_reserve_last_to_open(holder));
+                    files = files.or_else(|| budget.try_reserve_last_handles(holder));
                     lacks_handles = files.is_none();
                     if files.is_some() {
                         self.copy.send(Command::Wake);
@@ -319,7 +319,7 @@ impl ReplicaCopy<'_> {
                     // While file handles or memory are short, a read that the leader may answer opens no further copy.
                     files = files.or_else(|| match on_miss == OnMiss::Forward {
                         true => budget.try_reserve_to_open(holder),
-                        false => budget.try_reserve_last_to_open(holder),
+                        false => budget.try_reserve_last_handles(holder),
                     });
                     lacks_handles = files.is_none();
                     if files.is_some() {
@@ -360,7 +360,7 @@ impl ReplicaCopy<'_> {
     }
 
     /// Forwards or fails a read whose consistency requirements the local copy does not meet.
-    fn refused(&self, request: &Execute, miss: Miss) -> Declined {
+    fn forward_or_fail(&self, request: &Execute, miss: Miss) -> Declined {
         let database = request.database;
         if miss == Miss::Gone {
             return Declined::Forward(Why::UnknownDatabase);
@@ -411,7 +411,11 @@ impl ReplicaCopy<'_> {
     }
 
     /// Waits for a catalogue that records the restore which led to `read`. It may arrive later than this copy did.
-    async fn catalogue_for(&self, request: &Execute, read: Position) -> Option<Arc<Catalogue>> {
+    async fn wait_for_catalogue(
+        &self,
+        request: &Execute,
+        read: Position,
+    ) -> Option<Arc<Catalogue>> {
         let patience = request.on_miss.patience(request.call.limit);
         let mut read_at = self.state.catalogue_read_at.subscribe();
         let is_new = |at: &Option<Position>| at.is_some_and(|at| at.epoch >= read.epoch);
@@ -420,16 +424,16 @@ impl ReplicaCopy<'_> {
         self.state.catalogue().filter(|_| came == Ok(true))
     }
 
-    /// Whether a newer state might accept the statement, for example because it has a new table. SQLite's code for that is generic.
+    /// Whether a SQL error may be due to a stale schema, such as a missing table, so that the request should be forwarded.
     ///
-    /// Such a request is forwarded whenever there is a leader: it may be a write that compiles on the newest schema.
+    /// SQLite reports these errors only as the generic `SQLITE_ERROR`, so all such errors are forwarded while there is a leader.
     fn may_be_too_old_for(&self, request: &Execute, code: &str) -> bool {
         let is_any_state = self.wanted.is_none() && request.on_miss == OnMiss::Forward;
         code == "SQLITE_ERROR" && (is_any_state || self.has_leader())
     }
 
-    fn damaged(&self, request: &Execute, reason: &str) -> Declined {
+    fn decline_as_damaged(&self, request: &Execute, reason: &str) -> Declined {
         let reason = reason.to_owned();
-        self.refused(request, Miss::Unreadable { reason })
+        self.forward_or_fail(request, Miss::Unreadable { reason })
     }
 }

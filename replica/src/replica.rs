@@ -38,7 +38,7 @@ use crate::upstream::UpstreamError;
 /// The time between two checks for idle databases.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// The timeout for closing the databases at shutdown.
-const STOP_WAIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A regional read replica. Implements [`tidemark_protocol::Node`].
 #[derive(Debug)]
@@ -175,7 +175,7 @@ impl Replica {
         Box::pin(async move {
             self.stop.cancel();
             self.state.resources.tasks.join().await;
-            let until = Instant::now() + STOP_WAIT;
+            let until = Instant::now() + SHUTDOWN_TIMEOUT;
             let closing: Vec<_> = self
                 .state
                 .copies()

@@ -17,7 +17,7 @@ use crate::metrics::Age;
 use crate::state::ReplicaState;
 
 /// A copy that takes longer to open is left for the next round.
-const WAKE_WAIT: Duration = Duration::from_secs(10);
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Scrubs the copies until the node stops.
 pub(crate) async fn audit(state: Arc<ReplicaState>, age: Arc<Age>, stop: CancellationToken) {
@@ -57,7 +57,7 @@ impl ScrubbedCopies for ReplicaCopies {
         let copy = self.state.copy(database)?;
         match copy.peek() {
             Some(open) => Some(open),
-            None => copy.awake(Instant::now() + WAKE_WAIT).await,
+            None => copy.ensure_open(Instant::now() + REOPEN_TIMEOUT).await,
         }
     }
 

@@ -1,9 +1,8 @@
-//! The nodes at which a replica looks for the leader.
+//! The candidate nodes that a replica tries when it searches for the leader. The list is kept only in memory.
 //!
-//! It first tries a node that another one names as the leader. Then it tries the voters that joined while this process runs, and
-//! then those of the configuration, because the cell may have replaced all of these. Voters from before this process are reached
-//! only as configured, since that route may be the only one wanted: a tunnel, or a proxy with TLS. Nothing of this survives a
-//! restart.
+//! The order is: a leader reported by another node, the voters that joined after this process started, and then the configured nodes,
+//! which the cell may have replaced. Voters that predate this process are tried only at configured addresses, because the operator
+//! may require that route, such as a tunnel or a TLS proxy.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

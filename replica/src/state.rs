@@ -275,9 +275,7 @@ impl ReplicaState {
     /// Applies a newer catalogue, and adds or removes copies to match the databases that it lists and that are allowed here. Returns
     /// false if the caller must read the whole catalogue.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
-        let restricted = self
-            .catalogue()
-            .map(|it| it.with_other_restrictions(&reading));
+        let restricted = self.catalogue().map(|it| it.changed_restrictions(&reading));
         for database in restricted.unwrap_or_default() {
             self.resources.children.announce_edit(&self.own, database);
         }
@@ -330,7 +328,12 @@ impl ReplicaState {
     }
 
     /// Notifies the copies of a stream of its new connection.
-    pub(crate) fn connected(&self, stream: &CellStream, outbox: &Arc<Outbox>, region: Region) {
+    pub(crate) fn notify_connected(
+        &self,
+        stream: &CellStream,
+        outbox: &Arc<Outbox>,
+        region: Region,
+    ) {
         stream.note_connected(region);
         let mut current = stream.outbox();
         *current = Some(Arc::clone(outbox));
@@ -345,7 +348,7 @@ impl ReplicaState {
     }
 
     /// Notifies the copies of a stream that its connection has ended.
-    pub(crate) fn disconnected(&self, stream: &CellStream, outbox: &Outbox) {
+    pub(crate) fn notify_disconnected(&self, stream: &CellStream, outbox: &Outbox) {
         let mut current = stream.outbox();
         *current = None;
         stream.note_disconnected();

@@ -1,7 +1,7 @@
-//! Keeps the connection to the source, and reconnects whenever it ends.
+//! Maintains the connection to the source (the leader or a parent replica), and reconnects whenever it ends.
 //!
 //! 1. The client tries several [`Sources`](crate::sources::Sources) until one accepts it ([`search`], [`handshake`]). It rejects a
-//!    source of another cluster or an older term, and one that lacks what this replica has ([`mod@check_source`]).
+//!    source of another cluster or an older term, and one that lacks transactions that this replica has ([`mod@check_source`]).
 //! 2. After a restore it [sets copies aside](after_restore). It makes a newer term durable. Then every copy sends its position.
 //! 3. It decodes each message, checks its term, and puts it into the inbox of its copy. The bytes in all inboxes are bounded. At the
 //!    bound the client stops reading, and TCP holds the source back.
@@ -65,7 +65,7 @@ use crate::state::ReplicaState;
 /// The number of missed heartbeats after which the connection times out.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
 
-/// After reading this many bytes the task yields. With a source that is far ahead it would otherwise keep its thread.
+/// The task yields after reading this many bytes, so that a long backlog cannot monopolize a Tokio worker.
 const YIELD_BYTES: u64 = 256 << 10;
 
 type Socket = WebSocketStream<Box<dyn Io>>;
@@ -135,13 +135,13 @@ impl StreamClient {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let stream = Arc::clone(&self.stream);
         while stop
-            .run_until_cancelled(stream.wanted(true))
+            .run_until_cancelled(stream.wait_until_needed(true))
             .await
             .is_some()
         {
             tokio::select! {
                 never = self.follow_forever() => match never {},
-                () = stream.wanted(false) => {}
+                () = stream.wait_until_needed(false) => {}
                 () = stop.cancelled() => return,
             }
         }
@@ -152,7 +152,7 @@ impl StreamClient {
         let mut source = self.find_source(Duration::ZERO, &mut backoff).await;
         loop {
             let url = source.source.url.clone();
-            source = match self.connection(source, &mut backoff).await {
+            source = match self.run_connection(source, &mut backoff).await {
                 ConnectionEnd::NewLeader(successor) => {
                     self.state.metrics().disconnect("silent");
                     tracing::warn!(
@@ -173,7 +173,7 @@ impl StreamClient {
     }
 
     /// Runs one connection, from the source's `Welcome` until it ends.
-    async fn connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> ConnectionEnd {
+    async fn run_connection(&mut self, opened: OpenStream, backoff: &mut Backoff) -> ConnectionEnd {
         let OpenStream {
             source,
             node,
@@ -221,7 +221,7 @@ impl StreamClient {
             None => self.stream.sources.follow(&source),
         }
         self.stream.heartbeat.set(Instant::now());
-        self.state.connected(&self.stream, &outbox, region);
+        self.state.notify_connected(&self.stream, &outbox, region);
         if has_probes {
             self.stream.probes.begin(&outbox);
         }
@@ -232,7 +232,7 @@ impl StreamClient {
         };
         let (sink, stream) = socket.split();
         let (quiet, is_quiet) = watch::channel(false);
-        let unanswered = self.unanswered(read.clone());
+        let unanswered = self.wait_for_probe_timeout(read.clone());
         // Dropping either half in the middle is safe: the connection ends with it.
         tokio::select! {
             error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => ConnectionEnd::Lost(error),
@@ -241,8 +241,8 @@ impl StreamClient {
                 Some(database) => ConnectionError::Lacks { database },
                 None => ConnectionError::Protocol(problem),
             }),
-            successor = self.successor(&source, is_quiet), if !source.is_parent => ConnectionEnd::NewLeader(Box::new(successor)),
-            parent = self.better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
+            successor = self.find_new_leader(&source, is_quiet), if !source.is_parent => ConnectionEnd::NewLeader(Box::new(successor)),
+            parent = self.find_better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
             error = unanswered, if source.is_parent => ConnectionEnd::Lost(error),
             never = self.ask(&source) => match never {},
         }
@@ -277,13 +277,17 @@ impl StreamClient {
                 .on_disk_thread(move || stream.cluster_file.save(cluster, epoch));
             saved.await.map_err(ConnectionError::Term)?;
         }
-        self.stream.dispute(None);
+        self.stream.set_disputed(None);
         observe_term(&self.state, &self.stream, term).await
     }
 
-    /// Looks for another source whenever this one is quiet, because a successor is elected long before the connection times out.
-    /// The source is never its own successor: a new stream would restart what is being sent.
-    async fn successor(&self, source: &Source, mut quiet: watch::Receiver<bool>) -> OpenStream {
+    /// Searches for a new leader whenever the current source goes quiet, because an election ends long before the connection times
+    /// out. The search skips the current source, as reconnecting to it would restart any transfer in progress.
+    async fn find_new_leader(
+        &self,
+        source: &Source,
+        mut quiet: watch::Receiver<bool>,
+    ) -> OpenStream {
         let sources = &self.stream.sources;
         loop {
             if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.has_several() {
@@ -301,7 +305,7 @@ impl StreamClient {
 
     /// Sends freshness probes at a fixed interval.
     async fn ask(&self, source: &Source) -> Infallible {
-        // A child's probe waits for its parent's next one. With a different interval, some barely wait, and measure the round trip.
+        // A parent holds a child's probe until its own next one. Use another interval, so that some probes measure the bare round trip.
         let every = if source.is_parent {
             PROBE_EVERY * 11 / 10
         } else {
@@ -347,7 +351,7 @@ impl StreamClient {
         backoff: &mut Backoff,
     ) -> Result<(), ConnectionError> {
         let message = decoder
-            .unpacked(message, &*self.environment.threads)
+            .decompress(message, &*self.environment.threads)
             .await?;
         match message {
             SourceMessage::Transaction { term, transaction } => {
@@ -389,7 +393,7 @@ impl StreamClient {
             }
             SourceMessage::Current { stamp, term } => {
                 observe_term(&self.state, &self.stream, term).await?;
-                self.stream.probes.answered(stamp);
+                self.stream.probes.record_reply(stamp);
             }
             SourceMessage::Voters { voters } => self.stream.sources.set_voters(voters),
             SourceMessage::Welcome { .. } => {
@@ -421,7 +425,7 @@ impl StreamClient {
         let Some(copy) = self.copy(database) else {
             return;
         };
-        let request = copy.interrupted();
+        let request = copy.record_gap();
         let permits = self.state.environment.budget.resyncs.clone();
         if let Some(permit) = permits.try_reserve(1) {
             copy.send(Command::NeedHashes(outbox.number(), permit));
@@ -459,7 +463,7 @@ impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
         self.outbox.end();
         self.stream.probes.end();
-        self.state.disconnected(self.stream, self.outbox);
+        self.state.notify_disconnected(self.stream, self.outbox);
     }
 }
 
@@ -537,7 +541,7 @@ async fn write(
     written: &ByteCounter,
 ) -> ConnectionError {
     loop {
-        outbox.filled().await;
+        outbox.wait_for_message().await;
         let sending = async {
             while let Some(message) = outbox.next() {
                 sink.feed(Message::Binary(message.encode())).await?;

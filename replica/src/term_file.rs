@@ -3,9 +3,9 @@
 //! A source of an older term is a deposed primary that may ship what was never committed, so the term
 //! is durable before anything that came under it is applied.
 //!
-//! The number has no checksum, and a flipped bit that raised it would make the node refuse its source for ever. So `term.copy`
-//! has it too, and the lower of the two counts. The copy is written first: after a crash between the two, nothing of the new term
-//! was applied.
+//! The number has no checksum, and a flipped bit that raised it would make the node refuse its source for ever. So the term is first
+//! written to `term.copy` too, and the lower value is used. A crash between the two writes leaves the old term, which is safe because
+//! nothing from the new term was applied yet.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

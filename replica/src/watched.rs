@@ -11,7 +11,7 @@ use tidemark_watch::{Copies, CopyInfo, OpenCopy};
 use tokio::time::Instant;
 
 use crate::Replica;
-use crate::config::WAKE_WAIT;
+use crate::config::REOPEN_TIMEOUT;
 use crate::copy_status::{Condition, Status};
 
 /// A copy counts as stale when its last proof of freshness is this old. An election takes less.
@@ -27,7 +27,7 @@ impl Copies for Replica {
         let serving = self.state.serving(database)?;
         let (copy, catalogue) = (&serving.copy, &serving.catalogue);
         let freshness = copy.freshness();
-        if freshness.is_refused {
+        if freshness.is_refused_by_parent {
             return None;
         }
         let is_bound = |entry: &CatalogueEntry| entry.jurisdiction.is_some();
@@ -72,7 +72,7 @@ impl Copies for Replica {
         if files.is_none() && !is_open() {
             return None;
         }
-        let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
+        let open = copy.ensure_open(Instant::now() + REOPEN_TIMEOUT).await?;
         // An earlier read may have found a damaged page. If so, start the repair.
         copy.report_damage(&open.database);
         let is_whole = open.database.damage().is_none()

@@ -50,7 +50,7 @@ impl SavedConnection {
         })
     }
 
-    /// Reads the file once, so that a running shell stays with its cluster after another login.
+    /// Returns the saved connection. It is read only once, so a later login does not redirect a running shell.
     pub(super) fn get() -> anyhow::Result<Option<&'static Self>> {
         static SAVED: LazyLock<anyhow::Result<Option<SavedConnection>>> = LazyLock::new(|| {
             let Ok(path) = SavedConnection::path() else {
@@ -66,7 +66,7 @@ impl SavedConnection {
     }
 
     fn read(path: &Path) -> anyhow::Result<Option<Self>> {
-        // `exists` is also false in another user's home directory, which a service may have inherited.
+        // `exists` is also false if access is denied, as when a service has inherited another user's `HOME`.
         if !path.exists() {
             return Ok(None);
         }
@@ -92,7 +92,7 @@ impl SavedConnection {
             .recursive(true)
             .mode(0o700)
             .create(folder)?;
-        // Only its owner can read a temporary file.
+        // A temporary file is created readable only by its owner, which protects the token.
         let mut file = tempfile::NamedTempFile::new_in(folder)?;
         file.write_all(toml::to_string(self)?.as_bytes())?;
         file.as_file().sync_all()?;
@@ -101,7 +101,7 @@ impl SavedConnection {
     }
 
     /// Whether the token was saved for this URL.
-    pub(super) fn is_for(&self, url: &str) -> bool {
+    pub(super) fn has_url(&self, url: &str) -> bool {
         let mut urls = self.urls.iter();
         urls.any(|own| own.trim_end_matches('/') == url.trim_end_matches('/'))
     }

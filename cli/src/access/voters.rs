@@ -1,6 +1,6 @@
-//! Keeps the voters in a saved connection current, so that it survives their replacement.
+//! Updates the voters' URLs in the connection that `tidemark login` saved, so that it works after voters are replaced.
 //!
-//! The list of voters is only fetched from a saved voter, which is trusted with the token already.
+//! The new URLs will receive the saved token, so they are only fetched from a voter that is already saved.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use super::{Access, SavedConnection};
 
 /// How long a voter may take to report its status.
-const STATUS_WAIT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the URLs of a cell's voters.
-fn urls_of(cell: &CellStatus) -> impl Iterator<Item = &str> {
+fn voter_urls(cell: &CellStatus) -> impl Iterator<Item = &str> {
     let voters = cell.members.iter().filter(|it| it.voter);
     voters.map(|it| it.url.trim_end_matches('/'))
 }
@@ -25,8 +25,8 @@ fn urls_of(cell: &CellStatus) -> impl Iterator<Item = &str> {
 impl Access {
     /// Asks the member of a cell at `url` for its status, and for its view of the cell.
     pub(crate) async fn cell_status(&self, url: &str) -> anyhow::Result<(NodeStatus, CellStatus)> {
-        let client = self.client(url).deadline(STATUS_WAIT).build()?;
-        let status = timeout(STATUS_WAIT, client.node_status()).await;
+        let client = self.client(url).deadline(STATUS_TIMEOUT).build()?;
+        let status = timeout(STATUS_TIMEOUT, client.node_status()).await;
         let status = status.with_context(|| format!("{url} does not answer"))??;
         let cell = status.cell.clone();
         let cell =
@@ -36,9 +36,9 @@ impl Access {
 }
 
 impl SavedConnection {
-    /// Records which saved URLs belong to this cell's voters. The URL of a proxy or a replica is never replaced.
+    /// Records which saved URLs belong to the voters of `cell`. Only those URLs are later updated automatically.
     pub(crate) fn mark_voters(&mut self, cell: &CellStatus) {
-        let saved = urls_of(cell).filter(|url| self.is_for(url));
+        let saved = voter_urls(cell).filter(|url| self.has_url(url));
         self.voters = saved.map(str::to_owned).collect();
     }
 
@@ -58,14 +58,14 @@ impl SavedConnection {
     }
 
     fn with_voters_of(&self, cell: &CellStatus) -> Option<Self> {
-        let voters = Vec::from_iter(urls_of(cell).map(str::to_owned));
+        let voters = Vec::from_iter(voter_urls(cell).map(str::to_owned));
         let is_tls = |url: &String| url.starts_with("https://");
         let leader = cell
             .members
             .iter()
             .find(|it| Some(it.node) == cell.leader)?;
         let is_current =
-            self.is_for(&leader.url) && self.voters.iter().all(|url| voters.contains(url));
+            self.has_url(&leader.url) && self.voters.iter().all(|url| voters.contains(url));
         let drops_tls = self.voters.iter().any(is_tls) && !voters.iter().all(is_tls);
         if is_current || drops_tls || cell.changing || voters.is_empty() {
             return None;
@@ -76,7 +76,7 @@ impl SavedConnection {
             self.voters.contains(&url) && !voters.contains(&url)
         };
         new.urls.retain(|url| !has_left(url));
-        let added = voters.iter().filter(|url| !self.is_for(url));
+        let added = voters.iter().filter(|url| !self.has_url(url));
         new.urls.extend(added.cloned());
         new.voters = voters;
         Some(new)

@@ -10,7 +10,7 @@ use tidemark_protocol::env::Clock as _;
 use tidemark_server::config::list_item;
 
 use crate::access::{Nodes, TokenArgs, explain};
-use crate::output::{blank_table, fitted};
+use crate::output::{blank_table, render_table};
 use crate::terminal;
 
 /// What to show.
@@ -60,14 +60,13 @@ struct Line<'a> {
     entry: AuditEntry,
 }
 
-/// Runs the command.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let query = AuditQuery {
         limit: args.limit,
         database: args.name.or(args.database),
         since_ms: args.since,
     };
-    let Nodes { urls, access } = args.access.each_node(&args.urls).await?;
+    let Nodes { urls, access } = args.access.refresh_nodes(&args.urls).await?;
     let mut lines = Vec::new();
     for node in &urls {
         let client = access.node(node)?;
@@ -77,7 +76,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .map_err(|error| explain(&client, error))?;
         lines.extend(entries.into_iter().map(|entry| Line { node, entry }));
     }
-    // The newest is the last, as in a log.
+    // Oldest entry first.
     lines.sort_by(|one, other| one.entry.time.cmp(&other.entry.time));
     lines.drain(..lines.len().saturating_sub(args.limit));
     let mut out = terminal::stdout();
@@ -120,5 +119,5 @@ fn table(lines: Vec<Line<'_>>, with_node: bool) -> String {
         let node = with_node.then(|| node.to_owned());
         table.add_row(cells.into_iter().chain(node));
     }
-    fitted(table)
+    render_table(table)
 }

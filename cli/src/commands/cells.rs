@@ -14,15 +14,15 @@ use tokio::time::sleep;
 
 use super::voters::{MembersArgs, SecretArgs};
 use crate::access::Nodes;
-use crate::output::{blank_table, fitted};
-use crate::progress::{Progress, during};
+use crate::output::{blank_table, render_table};
+use crate::progress::{Progress, with_spinner};
 use crate::terminal;
 
 /// The delay between retries, and between the rounds of a drain.
 const PAUSE: Duration = Duration::from_millis(100);
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request is retried after its first failure. This is longer than an election.
-const RETRY_WAIT: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to do with the cells.
 #[derive(clap::Args, Debug)]
@@ -152,7 +152,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let voters = Voters::new(&access)?;
     let report: Option<Vec<String>> =
-        during("waiting for the cells", voters.request(&operation)).await?;
+        with_spinner("waiting for the cells", voters.request(&operation)).await?;
     for line in report.into_iter().flatten().chain([done]) {
         writeln!(terminal::stdout(), "{line}")?;
     }
@@ -161,7 +161,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
     let cells: Vec<CellSummary> =
-        during("waiting for the cells", voters.request(&Operation::List)).await?;
+        with_spinner("waiting for the cells", voters.request(&Operation::List)).await?;
     let mut out = terminal::stdout();
     if json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&cells)?)?);
@@ -202,7 +202,7 @@ async fn list(voters: &Voters, json: bool) -> anyhow::Result<()> {
             urls.join("\n"),
         ]);
     }
-    writeln!(out, "{}", fitted(table))?;
+    writeln!(out, "{}", render_table(table))?;
     for problem in cells.iter().filter_map(|it| it.problem.as_ref()) {
         writeln!(out, "{problem}")?;
     }
@@ -245,7 +245,7 @@ async fn drain(voters: &Voters, mut round: Drain) -> anyhow::Result<()> {
 /// Warns if a drain may move databases to a cell without a backup, unless no cell has a backup.
 async fn warn_without_backup(voters: &Voters, drain: &Drain) -> anyhow::Result<()> {
     let cells: Vec<CellSummary> =
-        during("waiting for the cells", voters.request(&Operation::List)).await?;
+        with_spinner("waiting for the cells", voters.request(&Operation::List)).await?;
     let cells = cells.iter().map(|it| &it.entry);
     let cells = cells.filter(|it| it.state != CellState::Removed);
     if !cells.clone().any(|it| it.backup == Some(true)) {
@@ -275,7 +275,7 @@ impl Voters {
         let clients = urls.iter().map(|url| {
             access
                 .client(url)
-                .connect_wait(CONNECT_WAIT)
+                .connect_wait(CONNECT_TIMEOUT)
                 .build_for_node(limit)
         });
         Ok(Self {
@@ -305,7 +305,7 @@ impl Voters {
             };
             if deadline.has_passed()
                 || retries
-                    .get_or_insert(Deadline::after(RETRY_WAIT))
+                    .get_or_insert(Deadline::after(RETRY_TIMEOUT))
                     .has_passed()
             {
                 return Err(error.context("the command did not finish, and is safe to repeat"));

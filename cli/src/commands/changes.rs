@@ -1,10 +1,10 @@
 //! `tidemark changes` prints the changes of a database as JSON lines, or posts them to a webhook.
 //!
-//! Invariant: the cursor file is never ahead of the output. A crash can repeat changes, and cannot lose one. A signal ends the
-//! command between two messages, with the cursor saved.
+//! The cursor file stores where the next run resumes. It advances only after a message is delivered, so a crash can repeat changes
+//! but not lose them. On a signal, the command stops between two messages and saves the cursor.
 //!
-//! Before a post, everything that determines its content is saved: the state of a snapshot, the end of a net change, and the size. So
-//! the next run repeats that post exactly, under the same id.
+//! A webhook post that is repeated after a crash must have the same content and id. So its inputs are saved before it is sent: the
+//! bookmark of a snapshot, the end of a `--net` range, and the size limit.
 
 mod cursor_file;
 mod lines;
@@ -33,7 +33,7 @@ use crate::moment;
 use crate::terminal::note;
 
 /// The minimum interval between cursor saves when printing. An fsync for each line would be too slow.
-const SAVE_EVERY: Duration = Duration::from_millis(200);
+const SAVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A change as unparsed JSON from the node.
 type RawChange = Box<RawValue>;
@@ -84,7 +84,7 @@ fn parse_since(text: &str) -> anyhow::Result<Since> {
 }
 
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
-    args.target.prefer(args.name.take());
+    args.target.override_database(args.name.take());
     let names = args.tables.iter().flat_map(Tables::names);
     let tables = (!args.tables.is_empty()).then(|| Tables::new(names));
     let tables = tables.transpose().context("--tables")?;
@@ -98,7 +98,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         part_bytes: args.post.is_some().then_some(args.post_size.0),
         later_part_bytes: None,
     };
-    // Repeat the last post at its old size, unless --post-size is smaller: the receiver may never accept the old size.
+    // Keep the last run's size limit so that a repeated post is identical, unless the user has lowered --post-size.
     let last_size = consumer.file.as_ref().and_then(CursorFile::post_size);
     if let Some(bytes) = last_size.filter(|bytes| Some(*bytes) < consumer.part_bytes) {
         consumer.later_part_bytes = consumer.part_bytes.replace(bytes);
@@ -135,7 +135,7 @@ struct Consumer {
     save_at: Instant,
     /// The size limit of a webhook post.
     part_bytes: Option<u64>,
-    /// The limit to switch to after the first transaction, if that one is split by the last run's smaller limit.
+    /// A raised `--post-size`, which replaces `part_bytes` after the first transaction, as that one may be a retry.
     later_part_bytes: Option<u64>,
 }
 
@@ -145,9 +145,9 @@ impl Consumer {
             lines::end_partial_line().context("write to standard output")?;
         }
         let source = Source::connect(args).await?;
-        // First finish an interrupted net change up to its saved end. `--until now` would name a later state.
+        // If the last run stopped inside a `--net` range, finish it first. Use its saved end, as `--until now` has moved on.
         self.net_end = self.file.as_ref().and_then(CursorFile::net_end);
-        if let (Some(end), Some(cursor)) = (self.net_end, self.saved()) {
+        if let (Some(end), Some(cursor)) = (self.net_end, self.saved_cursor()) {
             let range = Range {
                 since: cursor.into(),
                 until: Some(end),
@@ -164,7 +164,7 @@ impl Consumer {
             self.net_end = None;
         }
         self.add_tables(&source, tables.as_ref()).await?;
-        if let (None, Some(path)) = (self.saved(), &args.cursor_file)
+        if let (None, Some(path)) = (self.saved_cursor(), &args.cursor_file)
             && path.exists()
         {
             note!(
@@ -173,12 +173,12 @@ impl Consumer {
                 args.since
             );
         }
-        let since = self.saved().map_or(args.since, Since::from);
+        let since = self.saved_cursor().map_or(args.since, Since::from);
         let range = source.range(since, tables).await?;
         self.follow(&source, range).await
     }
 
-    fn saved(&self) -> Option<Cursor> {
+    fn saved_cursor(&self) -> Option<Cursor> {
         self.file.as_ref()?.cursor()
     }
 
@@ -188,15 +188,15 @@ impl Consumer {
         source: &Source<'_>,
         wanted: Option<&Tables>,
     ) -> anyhow::Result<()> {
-        let had = self.file.as_ref().and_then(CursorFile::tables);
-        let (Some(cursor), Some(had)) = (self.saved(), had) else {
+        let old_tables = self.file.as_ref().and_then(CursorFile::tables);
+        let (Some(cursor), Some(old_tables)) = (self.saved_cursor(), old_tables) else {
             return Ok(());
         };
         let mut names = match wanted {
             Some(wanted) => wanted.names().map(str::to_owned).collect(),
             None => source.tables_at(cursor.bookmark).await?,
         };
-        names.retain(|name| !had.contains(name));
+        names.retain(|name| !old_tables.contains(name));
         if names.is_empty() {
             return Ok(());
         }
@@ -216,7 +216,7 @@ impl Consumer {
             adds_tables: true,
         };
         if let Some(file) = &mut self.file {
-            file.expect_tables(wanted.cloned());
+            file.set_pending_tables(wanted.cloned());
         }
         self.follow(source, range).await?;
         self.save()
@@ -260,7 +260,7 @@ impl Consumer {
                     let cursor = event.cursor;
                     self.net_end = (range.net && !event.snapshot).then_some(event.bookmark);
                     if let Some(bytes) = self.part_bytes {
-                        self.save_before_post(source.before(&event, &range), bytes)?;
+                        self.save_before_post(source.cursor_before(&event, &range), bytes)?;
                     }
                     if !self.deliver(event, &range, source.format()).await? {
                         drop(stream);
@@ -343,7 +343,7 @@ impl Consumer {
                 lines::sync().context("sync standard output")?;
             }
             file.save(cursor, net_end)?;
-            self.save_at = Instant::now() + SAVE_EVERY;
+            self.save_at = Instant::now() + SAVE_INTERVAL;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use anyhow::bail;
 use tidemark_server::config::credentials::{BACKUP_KEY, CERTIFICATE, DATA_KEY};
 use tidemark_server::config::{REGION_DEFAULT, list_item};
 
-use self::authority::VALID_MAX;
+use self::authority::VALIDITY_MAX;
 use self::folder::{CONFIGURATION, ExistingNode, Folder, HOME, MONITORING, NODES, Node, Peers};
 use self::site::Site;
 use crate::terminal;
@@ -86,7 +86,7 @@ struct FolderArgs {
 
 fn validity(text: &str) -> Result<Duration, String> {
     let valid = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if valid.is_zero() || valid > VALID_MAX {
+    if valid.is_zero() || valid > VALIDITY_MAX {
         return Err("want more than nothing, and 20 years at most".to_owned());
     }
     Ok(valid)
@@ -116,7 +116,6 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-/// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let output = match &args.command {
         Command::Init {
@@ -285,7 +284,7 @@ fn check_names<'p>(sites: impl Iterator<Item = &'p Site>) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Returns the commands that install each node. The folder keeps its name, so that a second `scp` does not copy it into itself.
+/// Returns the shell commands that copy each node's folder to its host and start the node. They are safe to repeat.
 fn install_commands(dir: &Path, primary: &[Site], replica: &[Site]) -> String {
     let primary = primary.iter().map(|site| ("primary", site));
     let replica = replica.iter().map(|site| ("replica", site));

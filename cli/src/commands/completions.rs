@@ -6,14 +6,14 @@ use clap_complete::Shell;
 
 use crate::{help, terminal};
 
-const INSTALLING: &str = "\
+const INSTALL_HELP: &str = "\
 Add a line to your shell's startup file:
   ~/.bashrc                    eval \"$(tidemark completions bash)\"
   ~/.zshrc, after compinit     source <(tidemark completions zsh)
   ~/.config/fish/config.fish   tidemark completions fish | source";
 
 #[derive(clap::Args, Debug)]
-#[command(after_help = INSTALLING)]
+#[command(after_help = INSTALL_HELP)]
 pub(crate) struct Args {
     /// Shell that will read the script
     shell: Shell,

@@ -10,7 +10,7 @@ use tidemark_protocol::convert::{Conversion, ConversionReport, INPUT, JOB, Job, 
 
 /// The memory limit of a statement. Only one runs at a time.
 const STATEMENT_BYTES_MAX: usize = 128 << 20;
-/// The limit on origins (from SQL line to input line) returned to the node, which holds them in memory.
+/// The most entries in the map from generated SQL lines to input lines. The node holds that map in memory.
 const ORIGINS_MAX: usize = 200_000;
 
 /// Returns the path of this program, which a node starts to convert a file.
@@ -22,7 +22,7 @@ pub(crate) fn program() -> Option<PathBuf> {
 pub(crate) fn run() -> anyhow::Result<()> {
     let job = fs::read(JOB).with_context(|| format!("read {JOB}"))?;
     let job: Job = serde_json::from_slice(&job)?;
-    confine(job.file_bytes_max);
+    limit_resources(job.file_bytes_max);
     let input = Path::new(INPUT);
     let mut converted = match job.conversion {
         Conversion::ToSql(file, columns, allowed) => {
@@ -56,7 +56,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 /// Keeps this process from exhausting the node's disk or memory.
-fn confine(file_bytes_max: u64) {
+fn limit_resources(file_bytes_max: u64) {
     for (resource, max) in [(Resource::Fsize, file_bytes_max), (Resource::Core, 0)] {
         let (current, maximum) = (Some(max), Some(max));
         // Fails only where the limit is lower already.

@@ -23,12 +23,12 @@ use tidemark_protocol::node::SizeLimit;
 pub(crate) use self::display::{history_text, preview_text};
 use crate::access::NodeArgs;
 use crate::output::named;
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::note;
 use crate::{moment, terminal};
 
 /// The timeout of a request, except for those that process a whole database.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The number of transactions that a history shows by default.
 pub(crate) const HISTORY_LIMIT: u16 = 20;
@@ -165,7 +165,7 @@ struct Databases {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let databases = Databases {
-        client: args.nodes.client(ANSWER_WAIT)?,
+        client: args.nodes.client(RESPONSE_TIMEOUT)?,
         nodes: args.nodes,
         json: args.json,
     };
@@ -209,7 +209,7 @@ impl Databases {
         if let Some(cell) = args.cell {
             new = new.cell(cell);
         }
-        let made = during("creating", self.client.create_database(new)).await?;
+        let made = with_spinner("creating", self.client.create_database(new)).await?;
         if let (Some(wanted), Some(region)) = (&args.location, &made.running_in_region)
             && !wanted.eq_ignore_ascii_case(region)
         {
@@ -229,8 +229,8 @@ impl Databases {
 
     async fn list(&self, deleted: bool) -> anyhow::Result<()> {
         let databases = match deleted {
-            true => during("listing", self.client.list_deleted_databases()).await?,
-            false => during("listing", self.client.list_databases()).await?,
+            true => with_spinner("listing", self.client.list_deleted_databases()).await?,
+            false => with_spinner("listing", self.client.list_databases()).await?,
         };
         self.print(&databases, display::list_text(&databases, deleted))
     }
@@ -243,7 +243,7 @@ impl Databases {
                 self.client.current_bookmark(&uuid)
             )
         };
-        let (info, bookmark) = during("asking the leader", both).await?;
+        let (info, bookmark) = with_spinner("asking the leader", both).await?;
         let mut document = serde_json::to_value(&info)?;
         document["bookmark"] = bookmark.to_string().into();
         let backup = self.has_backup(info.cell).await;
@@ -260,7 +260,7 @@ impl Databases {
             self.confirm(&format!("Delete {name}")).await?;
         }
         let deleting = self.client.delete_database_with_warnings(&info.uuid);
-        let warnings = during("deleting", deleting).await?;
+        let warnings = with_spinner("deleting", deleting).await?;
         if !warnings.is_empty() {
             note!("warning: {}", warnings.join("; "));
             return self.print(&info, format!("deleted {name}"));
@@ -276,7 +276,7 @@ impl Databases {
         let undeleting = self
             .client
             .undelete_database_with_warnings(database, new_name);
-        let (made, warnings) = match during("undeleting", undeleting).await {
+        let (made, warnings) = match with_spinner("undeleting", undeleting).await {
             Err(error) if error.kind() == Some(FailureKind::DatabaseExists) => {
                 bail!("{error}: choose another name with --as NAME")
             }
@@ -308,7 +308,7 @@ impl Databases {
                 .branch_database(&source.uuid, name, at.map(Past::Bookmark))
                 .await
         };
-        let made = during("branching", branch).await?;
+        let made = with_spinner("branching", branch).await?;
         self.warn_without_backup(name, made.cell).await;
         self.print(
             &made,
@@ -324,7 +324,7 @@ impl Databases {
             limit: args.limit.into(),
         };
         let entries = self.client.database_history(&info.uuid, query);
-        let entries = during("reading the history", entries).await?;
+        let entries = with_spinner("reading the history", entries).await?;
         self.print(&entries, history_text(&entries, args.schema))?;
         if !self.json && !entries.is_empty() {
             let restore = self
@@ -391,7 +391,7 @@ pub(crate) async fn find_database(
             several => bail!("say which database: {}", named(several)),
         };
     };
-    // Fall back to the list of databases, which also works for a token with only the administer right.
+    // Fall back to the list of databases, which also works for a token with only the `administer` permission.
     let error = match client.describe_database(name).await {
         Err(error)
             if matches!(

@@ -36,9 +36,9 @@ const DATA_DEFAULT: &str = "tidemark-dev";
 /// The default log filter. A new user should see the commands to try, not log lines.
 const LOG_DEFAULT: &str = "warn";
 /// The timeout for the nodes to become ready, and for the replicas to receive the sample database.
-const READY_DEADLINE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a replica is polled for the sample database.
-const POLL_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The arguments of `tidemark dev`.
 #[derive(clap::Args, Debug)]
@@ -102,11 +102,15 @@ impl Site {
         if let Some(token) = &self.token {
             client = client.token(token.reveal());
         }
-        Ok(client.deadline(READY_DEADLINE).build()?)
+        Ok(client.deadline(READY_TIMEOUT).build()?)
     }
 
     /// Starts a relay to another node, and returns its URL. Its delay is that of a route through the primary's region.
-    async fn relay_to(&self, other: &Self, relays: &mut Vec<Relay>) -> anyhow::Result<String> {
+    async fn start_relay_to(
+        &self,
+        other: &Self,
+        relays: &mut Vec<Relay>,
+    ) -> anyhow::Result<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let link = Link::with_delay(self.delay + other.delay);
         let relay = Relay::start(any, other.address, link, relays.len() as u64).await?;
@@ -138,7 +142,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     } = cluster;
 
     let greet = async {
-        // A node that responds holds its directory's lock, so no other dev cluster is using the control socket.
+        // Wait for the primary to respond. It then holds the directory lock, so any existing control socket is stale.
         sites[0].client()?.node_status().await?;
         let listener = control::listen(&args.data);
         if cfg!(debug_assertions) {
@@ -155,15 +159,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         if args.cells {
             cells::demonstrate(&sites, &args.data).await?;
         } else {
-            prepare(&sites).await?;
-            println!("{}", lines_to_try(&sites, &args.data, started.elapsed()));
+            load_sample(&sites).await?;
+            println!("{}", welcome_text(&sites, &args.data, started.elapsed()));
         }
         anyhow::Ok(listener)
     };
     let serve = async {
         let listener = tokio::select! {
             listener = greet => listener?,
-            error = nodes.failure() => return Err(error),
+            error = nodes.wait_for_failure() => return Err(error),
         };
         match control::serve(listener, &sites, &mut nodes).await? {}
     };
@@ -249,7 +253,7 @@ impl Cluster {
                 cells::connect(&mut config, site, &sites, &mut relays).await?;
             } else if number > 0 {
                 role = Role::Replica;
-                config.upstreams = vec![site.relay_to(&sites[0], &mut relays).await?];
+                config.upstreams = vec![site.start_relay_to(&sites[0], &mut relays).await?];
             }
             nodes.add(role, config, listener);
         }
@@ -268,7 +272,7 @@ async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 /// Loads the sample and waits until all replicas have it.
-async fn prepare(sites: &[Site]) -> anyhow::Result<()> {
+async fn load_sample(sites: &[Site]) -> anyhow::Result<()> {
     let (primary, replicas) = sites.split_first().context("a cluster has a primary")?;
     let primary = primary.client()?;
     sample::ensure(&primary).await?;
@@ -280,24 +284,24 @@ async fn prepare(sites: &[Site]) -> anyhow::Result<()> {
             .map(|found| found.position)
     };
     let newest = position(primary.node_status().await?).context("the sample is on the primary")?;
-    let deadline = Instant::now() + READY_DEADLINE;
+    let deadline = Instant::now() + READY_TIMEOUT;
     for site in replicas {
         let replica = site.client()?;
         while position(replica.node_status().await?) != Some(newest) {
             if Instant::now() > deadline {
                 bail!(
-                    "{} did not get the sample within {READY_DEADLINE:?}",
+                    "{} did not get the sample within {READY_TIMEOUT:?}",
                     site.region
                 );
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
 }
 
 /// Returns the greeting: the addresses of the nodes, and commands that can be pasted.
-fn lines_to_try(sites: &[Site], data: &Path, took: Duration) -> String {
+fn welcome_text(sites: &[Site], data: &Path, took: Duration) -> String {
     use std::fmt::Write;
 
     let mut text = format!(

@@ -72,9 +72,12 @@ impl EveryNode {
         known.context("list the replicas that are not connected")
     }
 
-    /// Returns the replicas that have connected before but are not on the cluster map, and the reasons why that list may be
-    /// incomplete. Replicas that have not connected since the upgrade to 0.3.0 are such a reason only if `with_old_releases`.
-    pub(crate) async fn absent(&self, with_old_releases: bool) -> (Vec<Node>, Vec<String>) {
+    /// Returns the known replicas that are now disconnected, and warnings about why that list may be incomplete. `with_old_releases`
+    /// adds a warning for cells created before 0.3.0, when replicas were not yet recorded.
+    pub(crate) async fn offline_replicas(
+        &self,
+        with_old_releases: bool,
+    ) -> (Vec<Node>, Vec<String>) {
         let mut caveats = self.leaderless_cells();
         let known = self.known_replicas().await.unwrap_or_else(|error| {
             caveats.push(format!("{error:#}"));
@@ -168,8 +171,8 @@ impl EveryNode {
     }
 }
 
-/// Explains that a cell may have unrecorded replicas. It lists the recorded ones, because `--forget` is taken on trust and a replica
-/// may be running without connecting.
+/// Formats the warning that a cell's list of replicas may be incomplete. It names the known replicas, so that the operator can check
+/// for others before dismissing the warning with `--forget`.
 fn describe_unlisted(
     Unlisted { cell, cause }: Unlisted,
     id: &str,

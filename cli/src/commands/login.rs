@@ -10,7 +10,7 @@ use crate::access::{NodeArgs, SavedConnection};
 use crate::{progress, terminal};
 
 /// How long the node may take to accept the token.
-const CHECK_WAIT: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -30,8 +30,8 @@ pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()>
     let (path, mut saved) = (SavedConnection::path()?, nodes.to_saved()?);
     let (urls, shown) = (saved.urls.join(", "), path.display());
     // Use `saved` and not `nodes`: the token file may be a pipe, which can be read only once.
-    let client = NodeArgs::from(saved.clone()).client(CHECK_WAIT)?;
-    let checked = progress::during(format!("asking {urls}"), client.node_status()).await;
+    let client = NodeArgs::from(saved.clone()).client(LOGIN_TIMEOUT)?;
+    let checked = progress::with_spinner(format!("asking {urls}"), client.node_status()).await;
     let status = checked.with_context(|| format!("nothing was saved: ask {urls}"))?;
     if let Some(cell) = &status.cell {
         saved.mark_voters(cell);

@@ -1,7 +1,7 @@
-//! Does one piece of work on every database whose name matches a pattern, and records each outcome.
+//! Runs an operation on every database whose name matches a pattern, and collects the outcomes.
 //!
-//! The work runs in rounds. A round gives up on a cell once one of its databases does not answer, because each further one would wait
-//! for a full timeout. Later rounds try what is left, until `--retry-for` has passed without any progress.
+//! Unreachable databases are retried in rounds, until `--retry-for` passes without progress. When one database is unreachable, the
+//! round skips the others in the same cell (Raft group), because each of them would also wait for a full timeout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep};
 use super::transfer::OutcomeUnknown;
 use crate::access::failure_kinds;
 use crate::output::{counted, first_few};
-use crate::progress::{Progress, during};
+use crate::progress::{Progress, with_spinner};
 use crate::terminal::{self, note};
 
 /// The time between two rounds.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The flags of a command that takes a pattern.
 #[derive(clap::Args, Clone, Debug)]
@@ -72,7 +72,7 @@ impl MatchingArgs {
 
 async fn list(client: &Client, pattern: &NamePattern) -> anyhow::Result<Vec<MatchedDatabase>> {
     let text = pattern.to_string();
-    let listed = during(
+    let listed = with_spinner(
         "listing the databases",
         client.list_matching_databases(&text),
     )
@@ -129,13 +129,13 @@ impl Matching {
         failures_max: usize,
         work: impl AsyncFn(&MatchedDatabase) -> anyhow::Result<T>,
     ) -> Outcomes<T> {
-        let progress = Progress::items(doing, databases.len() as u64).alone();
-        let _once = terminal::each_note_once();
+        let progress = Progress::items(doing, databases.len() as u64).hide_others();
+        let _once = terminal::deduplicate_notes();
         let mut outcomes = Vec::from_iter(databases.iter().map(|_| Outcome::NotTried));
         let mut left = Vec::from_iter(0..databases.len());
         let (failures, mut progressed_at) = (Cell::new(0), Instant::now());
         loop {
-            let silent = SilentCells::default();
+            let silent = UnreachableCells::default();
             // Returns the outcome, and whether `work` was called.
             let attempt = async |database: &MatchedDatabase| {
                 if failures.get() >= failures_max {
@@ -147,7 +147,7 @@ impl Matching {
                 let began = Instant::now();
                 let outcome = match work(database).await {
                     Ok(done) => Outcome::Done(done),
-                    Err(error) => silent.outcome_of(database, &error, began.elapsed()),
+                    Err(error) => silent.classify_error(database, &error, began.elapsed()),
                 };
                 failures.set(failures.get() + usize::from(matches!(outcome, Outcome::Failed(_))));
                 if !matches!(outcome, Outcome::Unreachable(_)) {
@@ -176,7 +176,7 @@ impl Matching {
             left.append(&mut retry_last);
             self.mark_deleted(databases, &mut outcomes).await;
             left.retain(|at| matches!(outcomes[*at], Outcome::Unreachable(_)));
-            // The next round would probably wait as long as this one. Start it only if half of that wait fits in `--retry-for`.
+            // Expect the next round to take as long as this one's slowest failure. Stop unless half of that fits in `--retry-for`.
             if left.is_empty()
                 || failures.get() >= failures_max
                 || progressed_at.elapsed() + silent.longest_wait.get() / 2 >= self.args.retry_for
@@ -188,7 +188,7 @@ impl Matching {
                 });
                 return Outcomes(outcomes);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -213,23 +213,23 @@ impl Matching {
     }
 }
 
-/// The cells that were busy or away in one round. The round skips their other databases.
+/// The cells that were overloaded or unreachable in one retry round. The round skips their remaining databases.
 #[derive(Default)]
-struct SilentCells {
+struct UnreachableCells {
     errors: RefCell<HashMap<CellId, String>>,
     longest_wait: Cell<Duration>,
 }
 
-impl SilentCells {
-    /// Returns the outcome of a failed attempt, and records the database's cell if the error may pass.
-    fn outcome_of<T>(
+impl UnreachableCells {
+    /// Classifies a failed attempt. If the error is transient, marks the database's cell as unreachable.
+    fn classify_error<T>(
         &self,
         database: &MatchedDatabase,
         error: &anyhow::Error,
         waited: Duration,
     ) -> Outcome<T> {
         let text = format!("{error:#}").replace(&database.uuid.to_string(), "UUID");
-        // Retry a missing database: the home cell lists one while it is being created, and briefly after its deletion.
+        // Retry "no such database": the listing includes databases that are still being created or were just deleted.
         if is_missing(error) {
             return Outcome::Unreachable(text);
         }
@@ -313,7 +313,7 @@ impl<T> Outcomes<T> {
     }
 
     /// Returns the counts of the outcomes other than done, such as `, 2 failed, 1 deleted`.
-    pub(crate) fn other_counts(&self) -> String {
+    pub(crate) fn unfinished_counts(&self) -> String {
         let mut counts = BTreeMap::<_, usize>::new();
         for ((label, _), names) in self.groups() {
             *counts.entry(label).or_default() += names.len();
@@ -324,7 +324,7 @@ impl<T> Outcomes<T> {
     }
 
     /// Returns lines that name the databases whose work is not done, and say why. All that have failed are named.
-    pub(crate) fn describe_others(&self) -> String {
+    pub(crate) fn describe_unfinished(&self) -> String {
         let mut text = String::new();
         for ((label, error), names) in self.groups() {
             let count = counted(names.len() as u64, "database");
@@ -338,8 +338,8 @@ impl<T> Outcomes<T> {
         text
     }
 
-    /// Like [`Self::describe_others`], as JSON and with all names.
-    pub(crate) fn others_as_json(&self) -> serde_json::Value {
+    /// Like [`Self::describe_unfinished`], as JSON and with all names.
+    pub(crate) fn unfinished_as_json(&self) -> serde_json::Value {
         let groups = self.groups().into_iter();
         serde_json::Value::from_iter(groups.map(|((label, error), names)| {
             serde_json::json!({ "outcome": label, "error": error, "databases": names })

@@ -1,4 +1,4 @@
-//! `tidemark migrations`: numbered SQL files that each run once. The folder and the table are those of wrangler.
+//! `tidemark migrations`: numbered SQL files that each run once. Compatible with wrangler, Cloudflare's CLI for D1.
 
 mod apply;
 mod baseline;
@@ -26,7 +26,7 @@ use tidemark_protocol::pattern::NamePattern;
 
 use self::ledger::Ledger;
 pub(crate) use self::local::LocalSchema;
-use self::many::{Many, ManyArgs, RolloutArgs};
+use self::many::{BulkMigrator, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use super::db::find_database;
 use super::statements::{self, FlawedGuard};
@@ -36,7 +36,7 @@ use crate::{output, progress, terminal};
 
 const TABLE_DEFAULT: &str = "d1_migrations";
 /// The timeout of a request. Running a migration has an import's timeout instead.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -177,7 +177,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             Ok(writeln!(terminal::stdout(), "{}", path.display())?)
         }
         Command::List { args, many } => match args.pattern(many.needs_pattern())? {
-            Some(pattern) => Many::begin(pattern, &args, &many, None).await?.list().await,
+            Some(pattern) => {
+                BulkMigrator::begin(pattern, &args, &many, None)
+                    .await?
+                    .list()
+                    .await
+            }
             None => args.run(async |plan, _| list(&args, plan)).await,
         },
         Command::Apply {
@@ -196,7 +201,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                     statements::check_migrations(LocalSchema::of(&folder), &newest)?;
             }
             if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
-                let many = Many::begin(pattern, &args, &many, Some(&checks)).await?;
+                let many = BulkMigrator::begin(pattern, &args, &many, Some(&checks)).await?;
                 return match is_trial {
                     true => many.try_on_branches(&checks).await,
                     false => many.apply(&rollout, &checks).await,
@@ -220,7 +225,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             many,
         } => match args.pattern(many.needs_pattern())? {
             Some(pattern) => {
-                Many::begin(pattern, &args, &many, None)
+                BulkMigrator::begin(pattern, &args, &many, None)
                     .await?
                     .undo(&migration)
                     .await
@@ -266,7 +271,7 @@ impl ProjectArgs {
             Some(path) => Folder::new(path.clone(), None)?,
             None => binding.folder()?,
         };
-        folder.is_wranglers = binding.is_configured();
+        folder.uses_wrangler = binding.is_configured();
         folder.note = terminal::print_note;
         Ok((folder, binding))
     }
@@ -323,11 +328,11 @@ impl DatabaseArgs {
     ) -> anyhow::Result<()> {
         let named = self.named();
         let (folder, binding) = self.project.find(named)?;
-        let environment = binding.environment_of(named, self.is_named_by_variable())?;
+        let environment = binding.check_environment(named, self.is_named_by_variable())?;
         let describe = |name: &str| format!("database {name}{environment}");
-        let client = self.target.client(ANSWER_WAIT)?;
+        let client = self.target.client(RESPONSE_TIMEOUT)?;
         let wanted = binding.database(named);
-        let found = progress::during("connecting", find_database(&client, wanted)).await;
+        let found = progress::with_spinner("connecting", find_database(&client, wanted)).await;
         let database = found.map_err(|error| match wanted {
             Some(name) => error.context(describe(name)),
             None => error,
@@ -387,5 +392,5 @@ fn list(args: &DatabaseArgs, plan: &Plan) -> anyhow::Result<()> {
         };
         table.add_row([name, state].map(|text| terminal::escape(&text)));
     }
-    Ok(writeln!(out, "{}", output::fitted(table))?)
+    Ok(writeln!(out, "{}", output::render_table(table))?)
 }

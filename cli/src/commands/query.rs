@@ -82,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let matching = Matching::list(&client, args.pattern.clone(), &args.matching).await?;
     let held = Cell::new(0);
     let ask = async |database: &MatchedDatabase| {
-        // Outside a session the leader answers, so no replica fetches a copy.
+        // Use no session, so that the leader answers. A replica would first have to fetch a copy of each database.
         let query = client
             .database(database.uuid.to_string())
             .prepare(&*args.sql);
@@ -183,7 +183,7 @@ fn join(mut outcomes: Outcomes<RawResult>) -> anyhow::Result<Rows> {
     }
     let (answered, all) = (outcomes.done().count(), outcomes.len());
     if answered < all {
-        note!("{}", outcomes.describe_others().trim_end());
+        note!("{}", outcomes.describe_unfinished().trim_end());
         let has_failed = outcomes
             .iter()
             .any(|(_, it)| matches!(it, Outcome::Failed(_)));
@@ -266,7 +266,7 @@ fn print(Rows { columns, rows, .. }: &Rows, args: &Args) -> io::Result<()> {
             writeln!(
                 out,
                 "{}",
-                output::fitted(render::table(Some(columns), rows))
+                output::render_table(render::table(Some(columns), rows))
             )?;
             return out.flush();
         }

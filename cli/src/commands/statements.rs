@@ -86,7 +86,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         "{} would admit everybody",
         counted(open as u64, "guard")
     );
-    let released = stored(&mut schema).unwrap_or_default();
+    let released = read_installed(&mut schema).unwrap_or_default();
     warn_of_old_clients(&released, &definitions);
     let sources = |all: &[Definition]| BTreeSet::from_iter(all.iter().map(|it| it.source.clone()));
     if sources(&released) != sources(&definitions) {
@@ -100,7 +100,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             .and_then(|()| std::fs::write(&path, types::of(&compiled)));
         written.with_context(|| format!("write '{}'", path.display()))?;
     }
-    // Print the claims so that the user can spot a typo: only the nodes have the list of an app's claims.
+    // Print the token claims that the statements use, so that the user can spot a typo. They cannot be checked offline.
     let claims = BTreeSet::from_iter(definitions.iter().flat_map(Definition::claims));
     Ok(writeln!(
         terminal::stdout(),
@@ -119,7 +119,7 @@ pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow:
     FlawedGuard::find(&definitions, before.as_mut())?
         .iter()
         .for_each(FlawedGuard::warn);
-    if let Some(Ok(released)) = before.map(|mut it| stored(&mut it)) {
+    if let Some(Ok(released)) = before.map(|mut it| read_installed(&mut it)) {
         warn_of_old_clients(&released, &definitions);
     }
     Ok(format!(
@@ -128,8 +128,8 @@ pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow:
     ))
 }
 
-/// Fails if the migrations would leave a statement that cannot run, and returns the flawed guards that they would leave. `newest` is
-/// the SQL of the last migration that mentions the view of named statements.
+/// Fails if a named statement does not compile after all migrations, and returns the flawed `require` checks. `newest` is the last
+/// migration that defines named statements; its SQL is checked instead if `schema` is an error.
 pub(super) fn check_migrations(
     schema: anyhow::Result<LocalSchema>,
     newest: &str,
@@ -140,7 +140,7 @@ pub(super) fn check_migrations(
         return FlawedGuard::in_migration(newest);
     };
     let mut check = || {
-        let definitions = stored(&mut schema)?;
+        let definitions = read_installed(&mut schema)?;
         for definition in &definitions {
             compile(&mut schema, definition)
                 .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
@@ -160,8 +160,8 @@ fn read(file: &Path) -> anyhow::Result<Vec<Definition>> {
 }
 
 /// Returns the named statements that the migrations have installed in their view.
-fn stored(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
-    let kind = schema.texts(&format!(
+fn read_installed(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
+    let kind = schema.query_strings(&format!(
         "SELECT type FROM sqlite_schema WHERE name = '{VIEW}' COLLATE NOCASE"
     ));
     let kind = kind.map_err(anyhow::Error::msg)?.concat().concat();
@@ -173,7 +173,7 @@ fn stored(schema: &mut LocalSchema) -> anyhow::Result<Vec<Definition>> {
         "{VIEW} must be a view, because any token that may write could change a table"
     );
     let rows = schema
-        .texts(&format!("SELECT name, source FROM {VIEW}"))
+        .query_strings(&format!("SELECT name, source FROM {VIEW}"))
         .map_err(anyhow::Error::msg)?;
     let parse = |row: &Vec<String>| {
         Definition::of_source(&row[0], &row[1]).map_err(|reason| anyhow!("{}: {reason}", row[0]))

@@ -21,7 +21,7 @@ use super::private_file;
 use crate::terminal::{self, note};
 
 /// How long a node may take to find a database by its name.
-const LOOKUP_WAIT: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to make.
 #[derive(clap::Args, Debug)]
@@ -96,28 +96,28 @@ struct CreateArgs {
 #[command(next_help_heading = "A token for one query")]
 struct QueryArgs {
     /// The only SQL that the token may run, by GET or as a live query. Such a token may stand in a URL
-    #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = RIGHTS)]
+    #[arg(long, value_name = "SQL", requires = "database", conflicts_with_all = PERMISSION_FLAGS)]
     query: Option<String>,
 
     /// The query's database, by name or UUID. A name is looked up at TIDEMARK_URL or the saved connection
-    #[arg(long, value_name = "DATABASE", requires = "query", conflicts_with_all = RIGHTS)]
+    #[arg(long, value_name = "DATABASE", requires = "query", conflicts_with_all = PERMISSION_FLAGS)]
     database: Option<String>,
 
     /// Fixed values of the first parameters, such as '["lobby", 7]'. The caller chooses the others
-    #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = RIGHTS)]
+    #[arg(long, value_name = "JSON", requires = "query", conflicts_with_all = PERMISSION_FLAGS)]
     params: Option<String>,
 
     /// How long a cache may serve an answer without asking again [default: 0s]
-    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = RIGHTS, value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = PERMISSION_FLAGS, value_parser = humantime::parse_duration)]
     max_age: Option<Duration>,
 
     /// How much longer a cache may serve it while it asks again [default: 0s]
-    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = RIGHTS, value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "query", conflicts_with_all = PERMISSION_FLAGS, value_parser = humantime::parse_duration)]
     stale_while_revalidate: Option<Duration>,
 }
 
-/// The flags for rights on whole databases.
-const RIGHTS: [&str; 4] = ["read", "write", "schema", "administer"];
+/// The flags that grant permissions on whole databases.
+const PERMISSION_FLAGS: [&str; 4] = ["read", "write", "schema", "administer"];
 
 impl QueryArgs {
     /// Replaces the name of the database by its UUID, which the token holds.
@@ -132,7 +132,10 @@ impl QueryArgs {
         let is_name = |text: &&mut String| text.parse::<DatabaseId>().is_err();
         if let Some(name) = self.database.as_mut().filter(is_name) {
             let nodes = Connection::try_parse_from(["tidemark"])?.nodes;
-            let found = nodes.client(LOOKUP_WAIT)?.describe_database(&*name).await;
+            let found = nodes
+                .client(LOOKUP_TIMEOUT)?
+                .describe_database(&*name)
+                .await;
             *name = found
                 .with_context(|| format!("look up the database {name}"))?
                 .uuid;
@@ -158,10 +161,9 @@ impl QueryArgs {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let made = match args.command {
-        Command::Key(args) => key(&args)?,
+        Command::Key(args) => generate_key(&args)?,
         Command::Create(mut args) => {
             args.query.look_up_database().await?;
             let NewToken { token, id } = create(args)?;
@@ -176,7 +178,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn key(args: &KeyArgs) -> anyhow::Result<String> {
+fn generate_key(args: &KeyArgs) -> anyhow::Result<String> {
     let key = SigningKey::generate();
     private_file::create(&args.out, &key.private_pem())?;
     Ok(key.public_pem())
@@ -272,7 +274,7 @@ mod tests {
     fn made(words: &[&str]) -> anyhow::Result<String> {
         let words = std::iter::once(&"token").chain(words);
         match Line::try_parse_from(words)?.args.command {
-            Command::Key(args) => key(&args),
+            Command::Key(args) => generate_key(&args),
             Command::Create(args) => create(args).map(|created| created.token),
             Command::Revoke(_) | Command::List(_) => unreachable!("nothing is made"),
         }

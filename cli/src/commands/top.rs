@@ -12,8 +12,8 @@ use tidemark_client::{DatabaseLoad, LoadOrder, LoadReport};
 use tidemark_server::config::list_item;
 
 use crate::access::{Nodes, TokenArgs, explain};
-use crate::output::{blank_table, fitted};
-use crate::progress::during;
+use crate::output::{blank_table, render_table};
+use crate::progress::with_spinner;
 use crate::terminal::{self, escape_line, note};
 
 /// Moves the cursor to the upper left corner, and clears the screen.
@@ -73,7 +73,7 @@ fn order_parser() -> impl clap::builder::TypedValueParser<Value = LoadOrder> {
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let Nodes { urls, access } = args.access.each_node(&args.urls).await?;
+    let Nodes { urls, access } = args.access.refresh_nodes(&args.urls).await?;
     let repeats = !args.once && !args.json && io::stdout().is_terminal();
     let measure = async |url: &String| -> anyhow::Result<LoadReport> {
         let client = access.node(url)?;
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .await;
         report.map_err(|error| explain(&client, error))
     };
-    let mut reports = during("measuring", join_all(urls.iter().map(measure))).await;
+    let mut reports = with_spinner("measuring", join_all(urls.iter().map(measure))).await;
     let mut has_measured = false;
     loop {
         let (mut lines, mut failures, mut count) = (Vec::new(), Vec::new(), 0);
@@ -125,7 +125,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// `count` is the number of lines that there would be without a limit.
+/// Formats the load table. `count` is the number of lines before `--limit` was applied.
 fn table(lines: &[Line<'_>], count: usize, with_node: bool) -> String {
     if lines.is_empty() {
         return "no database had any load".to_owned();
@@ -169,7 +169,7 @@ fn table(lines: &[Line<'_>], count: usize, with_node: bool) -> String {
         column.set_cell_alignment(CellAlignment::Right);
     }
     match count - lines.len() {
-        0 => fitted(table),
-        rest => format!("{}\nand {rest} more", fitted(table)),
+        0 => render_table(table),
+        rest => format!("{}\nand {rest} more", render_table(table)),
     }
 }

@@ -21,9 +21,9 @@ use crate::access::{NodeArgs, Nodes};
 use crate::output::named;
 
 /// How long a query of the schema may take.
-const QUERY_WAIT: Duration = Duration::from_secs(30);
-/// The timeout for checking that a database exists. The transfer then starts anyway, as it retries through an outage.
-const LOOKUP_WAIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for checking that a database exists. After a timeout the transfer starts anyway, with its own retries.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Which database of which node.
 #[derive(clap::Args, Clone, Debug)]
@@ -47,7 +47,7 @@ impl Target {
     }
 
     /// Uses the positional database argument, if given. It overrides `--database` and `TIDEMARK_DATABASE`.
-    pub(crate) fn prefer(&mut self, database: Option<String>) {
+    pub(crate) fn override_database(&mut self, database: Option<String>) {
         self.database = database.or(self.database.take());
     }
 
@@ -69,9 +69,9 @@ impl Target {
 
     /// Finds or creates the database. Listing all databases is the last resort, because it needs the home cell.
     async fn connect(&self, create: bool) -> anyhow::Result<Endpoint> {
-        let client = self.client(QUERY_WAIT)?;
+        let client = self.client(QUERY_TIMEOUT)?;
         if let Some(name) = &self.database {
-            let found = self.client(LOOKUP_WAIT)?.describe_database(name).await;
+            let found = self.client(LOOKUP_TIMEOUT)?.describe_database(name).await;
             let needs_list = found
                 .is_err_and(|error| create || matches!(error.kind(), Some(NoDatabase | Forbidden)));
             if !needs_list {

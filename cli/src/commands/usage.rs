@@ -1,6 +1,6 @@
 //! `tidemark usage collect` copies every node's usage counters into an ordinary database.
 //!
-//! A node's totals for a day only grow, and a row keeps the larger figure. So a run may be repeated, interrupted, or overlap another.
+//! Daily counters only grow, and each upsert keeps the larger value. So it is safe to repeat, interrupt or overlap runs.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -19,13 +19,13 @@ use super::every_node::{EveryNode, Node};
 use super::matching::{Matching, MatchingArgs};
 use crate::access::NodeArgs;
 use crate::output::counted;
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::{self, note};
 
 pub(crate) const DATABASE_DEFAULT: &str = "usage";
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of rows inserted per request.
-const ROWS_AT_ONCE: usize = 2000;
+const ROWS_PER_BATCH: usize = 2000;
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS usage(
@@ -96,9 +96,9 @@ struct LastDay {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let Command::Collect(args) = args.command;
-    let client = args.nodes.client(ANSWER_WAIT)?;
-    let all = during("listing the nodes", EveryNode::find(&args.nodes)).await?;
-    let database = during("connecting", prepare(&client, &all, &args)).await?;
+    let client = args.nodes.client(RESPONSE_TIMEOUT)?;
+    let all = with_spinner("listing the nodes", EveryNode::find(&args.nodes)).await?;
+    let database = with_spinner("connecting", prepare(&client, &all, &args)).await?;
     let known = database
         .prepare("SELECT * FROM nodes")
         .all::<KnownNode>()
@@ -112,7 +112,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         url: it.url.clone(),
     });
     // Pass `false` to ignore replicas of releases before 0.3.0, which count no usage.
-    let ((absent, mut problems), mut collected) = (all.absent(false).await, 0);
+    let ((absent, mut problems), mut collected) = (all.offline_replicas(false).await, 0);
     let nodes = earlier.chain(absent).chain(all.nodes());
     let nodes = BTreeMap::from_iter(nodes.map(|it| (it.id.clone(), it)));
     for node in nodes.values() {
@@ -120,7 +120,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             .iter()
             .find(|it| it.node == node.id)
             .map(|it| &*it.collected_at);
-        match during("collecting", collect(&all, node, last, &database)).await {
+        match with_spinner("collecting", collect(&all, node, last, &database)).await {
             Ok(()) => collected += 1,
             Err(error) if all.is_on_map(&node.id) => problems.push(format!("{node}: {error:#}")),
             Err(error) => problems.push(format!(
@@ -180,8 +180,8 @@ async fn prepare(client: &Client, all: &EveryNode, args: &CollectArgs) -> anyhow
     Ok(database)
 }
 
-/// Copies a node's counts, from the day before the `last` complete run on. The clock of that run may have been ahead of the node's,
-/// so the node's last day that has rows is copied again too.
+/// Copies a node's daily usage counters into `database`. `last` is the time of the previous complete run. To allow for clock skew,
+/// copying resumes at the newest stored day that is earlier than the day of `last`.
 async fn collect(
     all: &EveryNode,
     node: &Node,
@@ -258,14 +258,14 @@ async fn add_sizes(
     let missed = (outcomes.count_left() > 0).then(|| {
         format!(
             "sizes are missing:\n{}",
-            outcomes.describe_others().trim_end()
+            outcomes.describe_unfinished().trim_end()
         )
     });
     Ok((rows.len() as u64, missed))
 }
 
 async fn insert(database: &Database, sql: &str, rows: &[Value]) -> anyhow::Result<()> {
-    for some in rows.chunks(ROWS_AT_ONCE) {
+    for some in rows.chunks(ROWS_PER_BATCH) {
         database
             .prepare(sql)
             .bind(serde_json::to_string(some)?)

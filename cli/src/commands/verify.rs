@@ -1,15 +1,13 @@
 //! `tidemark verify` checks that several nodes have identical copies of all databases.
 //!
-//! 1. Every node reports the position of each of its databases. A position includes the checksum of the content, so two copies
-//!    with the same sequence number and different checksums have diverged.
-//! 2. Once all copies of a database claim one position, every node reads its pages and computes the checksum anew: a position is only
-//!    a claim.
-//! 3. A database that is written to changes position meanwhile, so these steps repeat until the deadline.
+//! 1. Every node reports each database's position: its sequence number and content checksum. Two copies with the same sequence number
+//!    but different checksums have diverged.
+//! 2. Once all copies report the same position, every node recomputes the checksum from its pages, to detect corruption.
+//! 3. Concurrent writes change the positions, so these steps repeat until the copies agree or the deadline passes.
+//!
+//! The leader of every cell (Raft group) is always compared too. The command fails if a leader cannot be checked.
 //!
 //! With `--data`, the command checks the files of a stopped node instead: see [`tidemark_recovery::verify`].
-//!
-//! The leader is included. With several cells, each has a catalogue and a leader of its own. A cell whose leader cannot be
-//! checked is an error.
 
 mod cells;
 mod copies;
@@ -32,17 +30,17 @@ use tidemark_server::config::list_item;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::copies::{Copy, Verdict, all_at_one_position, judge};
+use self::copies::{Copy, Verdict, all_at_one_position, compare_copies};
 use crate::access::{Access, Nodes, TokenArgs};
-use crate::output::{blank_table, fitted};
+use crate::output::{blank_table, render_table};
 use crate::terminal;
 
 /// The pause before databases that do not agree yet are compared again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The timeout for a node to verify one database, which is slow if it is large. The client's limit is two minutes.
-const ANSWER_WAIT: Duration = Duration::from_secs(115);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(115);
 /// How long one node may take to report its status.
-const STATUS_WAIT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What to verify.
 #[derive(clap::Args, Debug)]
@@ -99,7 +97,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         let access = args.token.access()?;
         return offline::run(options, &|url| access.client(url), report::print).await;
     }
-    let Nodes { urls, access } = args.token.each_node(&args.urls).await?;
+    let Nodes { urls, access } = args.token.refresh_nodes(&args.urls).await?;
     let mut nodes = Vec::new();
     for url in &urls {
         nodes.push(Node::connect(url, &access).await?);
@@ -179,7 +177,7 @@ struct Node {
 impl Node {
     async fn connect(url: &str, access: &Access) -> anyhow::Result<Self> {
         // The client's deadline must be longer than our own timeouts.
-        let builder = access.client(url).deadline(ANSWER_WAIT + STATUS_WAIT);
+        let builder = access.client(url).deadline(VERIFY_TIMEOUT + STATUS_TIMEOUT);
         let client = builder.build()?;
         let status = fetch_status(&client)
             .await
@@ -244,11 +242,11 @@ impl Node {
 
 /// Fetches a node's status with a short timeout. The client alone would retry for as long as a verification may take.
 async fn fetch_status(client: &Client) -> anyhow::Result<NodeStatus> {
-    let status = timeout(STATUS_WAIT, client.node_status()).await;
+    let status = timeout(STATUS_TIMEOUT, client.node_status()).await;
     Ok(status.context("no answer")??)
 }
 
-/// Adds the leader of the only cell. Fails unless the nodes then include it, or every voter. `known` are the nodes of the map.
+/// Adds a single-cell cluster's leader to `nodes`, trying the voters in `known`. Fails unless it or all voters are reached.
 async fn add_leader(
     nodes: &mut Vec<Node>,
     known: &[ClusterNode],
@@ -346,7 +344,7 @@ async fn list(nodes: &[Node]) -> BTreeMap<Key, Database> {
             if of_home(node) {
                 Copy::Missing
             } else {
-                Copy::NotHeld
+                Copy::NotRequired
             }
         };
         let registry = Database {
@@ -389,7 +387,7 @@ impl Database {
                 continue;
             }
             if !holds_all || is_foreign(owner) {
-                *copy = Copy::NotHeld;
+                *copy = Copy::NotRequired;
                 continue;
             }
             if let Some(voter) = voter.filter(|_| described.is_none()) {
@@ -400,25 +398,25 @@ impl Database {
             };
             let mode = info.read_replication.as_ref().map(|it| it.mode);
             if is_foreign(info.cell) {
-                *copy = Copy::NotHeld;
+                *copy = Copy::NotRequired;
             } else if !node.is_voter() && mode.is_some_and(|mode| mode != ReplicationMode::Auto) {
                 *copy = Copy::NotReplicated;
             } else if info.jurisdiction.is_some() && node.is_current_replica(nodes) {
-                // Only nodes have a jurisdiction's regions. This replica is up to date, so it or its parent must be outside them.
+                // The replica is up to date but has no copy, so assume that it or its upstream is outside the database's jurisdiction.
                 *copy = Copy::NotReplicated;
             }
         }
     }
 
-    /// Whether the database was deleted: no node has a name for it, and the leader has no copy. A follower that replays its log after
-    /// a restart makes the files of deleted databases again, until it reaches their deletion.
+    /// Whether the database was deleted: no node has a name for it, and the leader has no copy. A restarted follower may still list
+    /// such a database, because replaying the Raft log recreates it temporarily.
     fn is_deleted(&self, leader: Option<usize>) -> bool {
         self.name.is_empty() && leader.is_some_and(|leader| self.copies[leader] == Copy::Missing)
     }
 
-    /// Makes the nodes read their pages, if that can decide the verdict or this is the last round.
+    /// Updates the verdict. If all positions agree, or in the last round, has the nodes recompute their checksums.
     async fn inspect(&mut self, nodes: &[Node], is_last_round: bool, timed_out: &mut [bool]) {
-        self.verdict = judge(&self.copies);
+        self.verdict = compare_copies(&self.copies);
         // Node statuses do not list the registry, so there are no positions to wait for.
         let is_unlisted = self.id == DatabaseId::REGISTRY;
         let is_due = is_unlisted || all_at_one_position(&self.copies) || is_last_round;
@@ -435,12 +433,12 @@ impl Database {
                 }
                 let (client, name) = (node.client.clone(), request_name(self.id));
                 reading.spawn(async move {
-                    let asked = timeout(ANSWER_WAIT, client.verify_database(&name)).await;
+                    let asked = timeout(VERIFY_TIMEOUT, client.verify_database(&name)).await;
                     (index, asked)
                 });
             }
             while let Some(done) = reading.join_next().await {
-                // Reading does not panic and is not cancelled; if it was, the copy stays unread.
+                // A join error is not expected. If one occurs, the copy stays unverified.
                 let Ok((index, found)) = done else { continue };
                 self.copies[index] = match found {
                     Ok(Ok(verification)) => Copy::Verified(verification),
@@ -451,7 +449,7 @@ impl Database {
                     }
                 };
             }
-            self.verdict = judge(&self.copies);
+            self.verdict = compare_copies(&self.copies);
         }
     }
 }
@@ -477,7 +475,7 @@ fn report(
                 }
                 Copy::Missing => (String::new(), "missing".to_owned()),
                 Copy::NotReplicated => (String::new(), "not replicated".to_owned()),
-                Copy::NotHeld => continue,
+                Copy::NotRequired => continue,
                 Copy::Damaged(reason) => (String::new(), format!("damaged: {reason}")),
                 Copy::Unread(reason) => (String::new(), reason.clone()),
             };
@@ -494,7 +492,7 @@ fn report(
         }
     }
     let mut out = terminal::stdout();
-    writeln!(out, "{}", fitted(table))?;
+    writeln!(out, "{}", render_table(table))?;
     for part in left_out {
         writeln!(out, "NOT CHECKED: {part}")?;
     }

@@ -1,7 +1,7 @@
 //! `tidemark voters` shows a cell, removes a member, or transfers leadership.
 //!
-//! The status needs a client's token, and a change needs the cluster secret. `--url` may be any member, since a follower redirects to
-//! the leader. A change is retried until the deadline, and repeating it does no harm.
+//! `status` needs a client token; `remove` and `transfer` need the cluster secret. `--url` may be any member, since a follower
+//! redirects to the leader. A change is retried until the deadline, and repeating it does no harm.
 
 mod leader;
 mod regions;
@@ -153,7 +153,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn status(args: StatusArgs) -> anyhow::Result<()> {
-    let Nodes { urls, access } = args.token.each_node(&args.members.urls).await?;
+    let Nodes { urls, access } = args.token.refresh_nodes(&args.members.urls).await?;
     let (status, cell) = find_status(&urls, &access).await?;
     let mut out = terminal::stdout();
     if args.json {

@@ -44,7 +44,7 @@ fn word_width(word: &str) -> usize {
 }
 
 /// Returns the text of a table, fitted to the terminal if standard output is one.
-pub(crate) fn fitted(table: Table) -> String {
+pub(crate) fn render_table(table: Table) -> String {
     match terminal_width() {
         Some(room) => fit(table, room),
         None => table.to_string(),
@@ -65,7 +65,7 @@ fn fit(mut table: Table, room: usize) -> String {
     }
     let Some(widths) = column_widths(&extents, Some(room)) else {
         let widest = extents.iter().map(|extent| extent.line).max();
-        return row_by_row(&table, widest.unwrap_or(0), room);
+        return render_vertically(&table, widest.unwrap_or(0), room);
     };
     set_widths(&mut table, &widths);
     table.to_string()
@@ -100,7 +100,7 @@ pub(crate) fn set_widths(table: &mut Table, widths: &[usize]) {
     }));
 }
 
-fn row_by_row(table: &Table, widest: usize, room: usize) -> String {
+fn render_vertically(table: &Table, widest: usize, room: usize) -> String {
     let names = table.header().into_iter().flat_map(|row| row.cell_iter());
     let names: Vec<String> = names.map(Cell::content).collect();
     let room = room - frame_width(2);

@@ -62,7 +62,7 @@ pub(crate) fn is_dot_command(text: &str) -> bool {
 /// A command of the shell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DotCommand {
-    /// `None`: the present.
+    /// The past moment at which to read, or `None` to return to the present.
     At(Option<Moment>),
     Bookmark,
     /// The branch's name and moment. The default is the moment set by `.at`, or else the present.
@@ -104,9 +104,9 @@ pub(crate) enum DotCommand {
 /// How fresh reads are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum SessionMode {
-    /// A session that starts with whatever the node has.
+    /// A session whose first read may see any state, however stale.
     Unconstrained,
-    /// A session that starts with everything committed.
+    /// A session whose first read sees all committed writes.
     Primary,
     /// A session that starts from a known state.
     From(Bookmark),
@@ -225,15 +225,15 @@ impl FromStr for DotCommand {
             ".tables" => nothing(".tables", Self::Tables),
             ".timer" | ".timing" => switch(".timing").map(Self::Timing),
             ".undo" => nothing(".undo", Self::Undo),
-            ".watch" => watch(argument)
+            ".watch" => parse_watch(argument)
                 .ok_or_else(|| wrong(".watch", "a query, perhaps after a time such as 5s")),
             _ => Err(DotCommandError::Unknown { name }),
         }
     }
 }
 
-/// Reads the argument of `.watch`. As in psql, a time without a unit is in seconds.
-fn watch(text: &str) -> Option<DotCommand> {
+/// Reads the argument of `.parse_watch`. As in psql, a time without a unit is in seconds.
+fn parse_watch(text: &str) -> Option<DotCommand> {
     if !text.chars().next()?.is_ascii_digit() {
         return Some(DotCommand::Watch(None, text.to_owned()));
     }
@@ -296,10 +296,16 @@ mod tests {
         check(".use shop", DotCommand::Open("shop".to_owned()));
         check(".timer on", DotCommand::Timing(Some(true)));
         check(".mode CSV", DotCommand::Mode(Some(Mode::Csv)));
-        let watch = |every| DotCommand::Watch(every, "SELECT 1".to_owned());
-        check(".watch SELECT 1;", watch(None));
-        check(".watch 1m  SELECT 1", watch(Some(Duration::from_secs(60))));
-        check(".watch 2 SELECT 1", watch(Some(Duration::from_secs(2))));
+        let parse_watch = |every| DotCommand::Watch(every, "SELECT 1".to_owned());
+        check(".watch SELECT 1;", parse_watch(None));
+        check(
+            ".watch 1m  SELECT 1",
+            parse_watch(Some(Duration::from_secs(60))),
+        );
+        check(
+            ".watch 2 SELECT 1",
+            parse_watch(Some(Duration::from_secs(2))),
+        );
         check(".dump", DotCommand::Dump(None));
         let words = ["my file.csv", "towns"].map(str::to_owned).to_vec();
         check(".import 'my file.csv' towns", DotCommand::Import(words));

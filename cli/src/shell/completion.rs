@@ -105,17 +105,17 @@ pub(crate) fn candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
             ".session" => ["unconstrained", "primary", "none"]
                 .map(str::to_owned)
                 .to_vec(),
-            ".explain" | ".watch" => return words(typed, names),
+            ".explain" | ".watch" => return sql_candidates(typed, names),
             _ => Vec::new(),
         };
-        let fitting = choice.into_iter().filter(|name| begins(name, word));
+        let fitting = choice.into_iter().filter(|name| has_prefix(name, word));
         return (start, sorted(fitting));
     }
-    words(typed, names)
+    sql_candidates(typed, names)
 }
 
 /// Like [`candidates`], for SQL.
-fn words(typed: &str, names: &Names) -> (usize, Vec<String>) {
+fn sql_candidates(typed: &str, names: &Names) -> (usize, Vec<String>) {
     let in_word = |c: char| c.is_alphanumeric() || c == '_';
     let start = typed
         .char_indices()
@@ -142,13 +142,13 @@ fn words(typed: &str, names: &Names) -> (usize, Vec<String>) {
                 .any(|keyword| keyword == name.to_lowercase());
         (name, is_plain)
     });
-    let names = names.filter(|(name, _)| begins(name, word));
+    let names = names.filter(|(name, _)| has_prefix(name, word));
     let names = names.map(|(name, is_plain)| if is_plain { name.clone() } else { quoted(name) });
-    let keywords = keywords.filter(|keyword| begins(keyword, word));
+    let keywords = keywords.filter(|keyword| has_prefix(keyword, word));
     (start, sorted(names.chain(keywords)))
 }
 
-fn begins(name: &str, word: &str) -> bool {
+fn has_prefix(name: &str, word: &str) -> bool {
     let start = name.get(..word.len());
     start.is_some_and(|start| start.eq_ignore_ascii_case(word))
 }

@@ -5,9 +5,8 @@
 //! Tidemark:  PRAGMA defer_foreign_keys=TRUE; …
 //! ```
 //!
-//! A Tidemark dump ends with the input, or before the first statement that cannot be in a dump. A truncated one is rejected earlier,
-//! unless an earlier version wrote it. An ordinary script may begin like a dump, so the statements can also be read back and run like
-//! any others.
+//! A Tidemark dump has no COMMIT: it ends at the end of the input, or at the first statement that a dump would not contain. If the
+//! input turns out to be an ordinary script that only began like a dump, the buffered statements are read back and run normally.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
@@ -28,8 +27,8 @@ const SETTINGS: [&str; 5] = [
     "application_id",
     "double_quoted_strings",
 ];
-/// The last line of a dump of sqlite3 that is incomplete.
-pub(crate) const FAILED_END: &str = "ROLLBACK; -- due to errors";
+/// The last line that `sqlite3 .dump` writes if it failed.
+pub(crate) const FAILED_DUMP_TRAILER: &str = "ROLLBACK; -- due to errors";
 /// A node may refuse a longer statement, except in an import.
 const STATEMENT_BYTES_MAX: usize = 100_000;
 
@@ -54,7 +53,7 @@ impl Origin {
 }
 
 /// Whether a statement is the first line of a dump of sqlite3.
-pub(crate) fn is_keys_off(statement: &str) -> bool {
+pub(crate) fn is_foreign_keys_off(statement: &str) -> bool {
     TRANSACTION_BEGIN.lines().next() == Some(line(statement))
 }
 
@@ -67,21 +66,23 @@ fn line(statement: &str) -> &str {
 pub(crate) fn is_whole(statements: &[&str]) -> bool {
     let begins = |first: &str, origin| Origin::of(first, true) == Some(origin);
     match statements {
-        [off, begin, body @ .., end] if is_keys_off(off) && begins(begin, Origin::Sqlite) => {
-            Kind::of(end) == Kind::Commit && body.iter().all(|one| belongs(one))
+        [off, begin, body @ .., end]
+            if is_foreign_keys_off(off) && begins(begin, Origin::Sqlite) =>
+        {
+            Kind::of(end) == Kind::Commit && body.iter().all(|one| can_be_in_dump(one))
         }
         [first, body @ ..] if begins(first, Origin::Tidemark) => {
-            !body.is_empty() && body.iter().all(|one| belongs(one))
+            !body.is_empty() && body.iter().all(|one| can_be_in_dump(one))
         }
         _ => false,
     }
 }
 
 /// Whether a statement may be in the body of a dump. Invalid SQL counts too, so that a broken dump fails as a whole.
-pub(crate) fn belongs(statement: &str) -> bool {
+pub(crate) fn can_be_in_dump(statement: &str) -> bool {
     match Kind::of(statement) {
         Kind::Insert | Kind::Write => true,
-        Kind::Other => match statement_kind::setting(statement) {
+        Kind::Other => match statement_kind::pragma_name(statement) {
             Some(name) => SETTINGS.contains(&&*name),
             None => {
                 !is_complete(statement) || statement_kind::names(statement).all(|it| it != "pragma")
@@ -99,7 +100,7 @@ pub(crate) fn belongs(statement: &str) -> bool {
 
 /// Whether a statement writes a virtual table into the schema, as dumps do. Only an import can run that.
 pub(crate) fn writes_schema(statement: &str) -> bool {
-    statement_kind::setting(statement).is_some_and(|name| name == "writable_schema")
+    statement_kind::pragma_name(statement).is_some_and(|name| name == "writable_schema")
         || ["INSERT INTO sqlite_schema", "INSERT INTO sqlite_master"]
             .iter()
             .any(|row| skip_blank(statement).starts_with(row))
@@ -113,7 +114,7 @@ pub(crate) struct Dump {
     pub(crate) statements: usize,
     is_committed: bool,
     /// Whether any statement is very long, or touches an internal table of SQLite or of a vector index.
-    is_special: bool,
+    needs_import: bool,
     /// Whether the dump writes to `sqlite_schema`, which only an import can do.
     pub(crate) writes_schema: bool,
 }
@@ -130,14 +131,14 @@ impl Dump {
             file,
             statements: 0,
             is_committed: false,
-            is_special: false,
+            needs_import: false,
             writes_schema: false,
         })
     }
 
     /// Adds a statement if it belongs to the dump. Returns whether it does.
     pub(crate) fn take(&mut self, statement: &str) -> io::Result<bool> {
-        if !belongs(statement) {
+        if !can_be_in_dump(statement) {
             self.is_committed =
                 self.origin == Origin::Sqlite && Kind::of(statement) == Kind::Commit;
             if !self.is_committed {
@@ -147,7 +148,7 @@ impl Dump {
         let is_internal = |name: String| {
             name.starts_with("sqlite_") || name.ends_with("_shadow") || name == "libsql_vector_idx"
         };
-        self.is_special = self.is_special
+        self.needs_import = self.needs_import
             || statement.len() > STATEMENT_BYTES_MAX
             || statement_kind::names(statement).any(is_internal);
         self.writes_schema |= writes_schema(statement);
@@ -169,7 +170,7 @@ impl Dump {
     /// Whether to load the dump as an import. A short one of plain statements runs on the connection instead.
     pub(crate) fn is_for_import(&self) -> bool {
         self.may_end()
-            && (self.is_special || self.writes_schema || self.statements > STATEMENTS_MAX)
+            && (self.needs_import || self.writes_schema || self.statements > STATEMENTS_MAX)
     }
 
     /// Flushes the temporary file, and returns its path.

@@ -1,4 +1,4 @@
-//! The shell without its terminal. It takes dot commands and SQL, and writes the answers.
+//! The core of `tidemark shell`: executes dot commands and SQL, and prints the results. It does not read the terminal.
 
 mod answers;
 mod databases;
@@ -93,7 +93,7 @@ struct Open {
     has_settings: bool,
     /// Whether the schema has changed since the names for completion were read.
     has_new_schema: bool,
-    /// The state of the last `.preview` or `.at`, which `.restore` alone brings back.
+    /// The state selected by the last `.preview` or `.at`. It is the default argument of `.restore`.
     previewed: Option<Past>,
     /// The state before the last restore.
     before_restore: Option<Past>,
@@ -211,7 +211,7 @@ impl Interpreter {
         let past = self
             .past
             .iter()
-            .map(|past| format!(" at {}", time_travel::shown(*past)));
+            .map(|past| format!(" at {}", time_travel::format_past(*past)));
         let names: String = region.chain(past).collect();
         format!("{database}{names}{end}")
     }
@@ -234,7 +234,7 @@ impl Interpreter {
         let text = text.trim();
         if let Some(question) = self.question.take() {
             match question {
-                Confirmation::Drop(name) => self.drop_if_named(&name, text, out).await?,
+                Confirmation::Drop(name) => self.drop_if_confirmed(&name, text, out).await?,
                 Confirmation::Restore(to) => {
                     crate::commands::db::require_yes(text)?;
                     self.restore(to, out).await?;
@@ -295,7 +295,7 @@ impl Interpreter {
                 bail!("this works only in the present: .at alone returns to it");
             }
             DotCommand::At(None) => self.read_at(None),
-            DotCommand::At(Some(moment)) => self.read_at(Some(self.pin(moment).await?)),
+            DotCommand::At(Some(moment)) => self.read_at(Some(self.resolve_moment(moment).await?)),
             DotCommand::Bookmark => self.bookmark(out)?,
             DotCommand::Branch(name, at) => self.branch(&name, at).await?,
             DotCommand::Create(name) => self.create(&name).await?,
@@ -317,7 +317,7 @@ impl Interpreter {
                 self.pager.is_on = on.unwrap_or(!self.pager.is_on);
                 writeln!(out, "the pager is {}", on_or_off(self.pager.is_on))?;
             }
-            DotCommand::Preview(to) => self.preview(self.pin(to).await?, out).await?,
+            DotCommand::Preview(to) => self.preview(self.resolve_moment(to).await?, out).await?,
             DotCommand::Quit => return Ok(Flow::Quit),
             DotCommand::Read(path) => self.read(&path, out).await?,
             DotCommand::Restore(to) => self.ask_to_restore(to, out).await?,

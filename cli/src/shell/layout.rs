@@ -8,11 +8,11 @@ use tidemark_client::Value;
 
 use super::render;
 use super::row_reader::RowReader;
-use crate::output::fit::{Extent, column_widths, fitted, set_widths, terminal_width};
+use crate::output::fit::{Extent, column_widths, render_table, set_widths, terminal_width};
 use crate::terminal;
 
 /// Rows that are laid out at a time.
-const ROWS_AT_ONCE: usize = 1000;
+const ROWS_PER_CHUNK: usize = 1000;
 /// The limits, in rows and in bytes, of the sample that determines the column widths.
 const SAMPLE_ROWS: usize = 10_000;
 const SAMPLE_BYTES: usize = 1 << 20;
@@ -21,8 +21,12 @@ const SAMPLE_BYTES: usize = 1 << 20;
 pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let columns = rows.columns().to_vec();
     let mut part = next_part(rows).await?;
-    if rows.has_ended() && part.len() < ROWS_AT_ONCE {
-        writeln!(out, "{}", fitted(render::table(Some(&columns), &part)))?;
+    if rows.has_ended() && part.len() < ROWS_PER_CHUNK {
+        writeln!(
+            out,
+            "{}",
+            render_table(render::table(Some(&columns), &part))
+        )?;
         return Ok(());
     }
     let room = terminal_width();
@@ -45,7 +49,7 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
             header = Some(&*columns);
             widths = wanted;
         }
-        for rows in part.chunks(ROWS_AT_ONCE) {
+        for rows in part.chunks(ROWS_PER_CHUNK) {
             let is_first = header.is_some();
             let mut table = render::table(header.take(), rows);
             set_widths(&mut table, &widths);
@@ -64,8 +68,8 @@ pub(super) async fn write(rows: &mut RowReader<'_>, out: &mut impl Write) -> any
     }
     // The columns no longer fit side by side.
     while !part.is_empty() {
-        for rows in part.chunks(ROWS_AT_ONCE) {
-            writeln!(out, "{}", fitted(render::table(Some(&columns), rows)))?;
+        for rows in part.chunks(ROWS_PER_CHUNK) {
+            writeln!(out, "{}", render_table(render::table(Some(&columns), rows)))?;
         }
         out.flush()?;
         part = next_part(rows).await?;

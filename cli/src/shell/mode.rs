@@ -54,11 +54,13 @@ pub(crate) async fn write(
         Mode::Table => layout::write(rows, &mut out).await?,
         Mode::Csv => {
             let writer = RowWriter::new(&mut out, RowFormat::Csv);
-            note = plain(rows, writer.escape_formulas(escape_formulas)).await?;
+            note = write_as_export(rows, writer.escape_formulas(escape_formulas)).await?;
         }
-        Mode::Json => note = plain(rows, RowWriter::new(&mut out, RowFormat::Json)).await?,
-        Mode::Line => lines(rows, &mut out).await?,
-        Mode::Markdown => markdown(rows, &mut out).await?,
+        Mode::Json => {
+            note = write_as_export(rows, RowWriter::new(&mut out, RowFormat::Json)).await?
+        }
+        Mode::Line => write_lines(rows, &mut out).await?,
+        Mode::Markdown => write_markdown(rows, &mut out).await?,
     }
     out.flush()?;
     Ok(note)
@@ -98,7 +100,7 @@ pub(crate) fn end_document(answer: &AnswerStream, out: &mut Out<'_>) -> anyhow::
 }
 
 /// Writes the rows as an export would.
-async fn plain(
+async fn write_as_export(
     rows: &mut RowReader<'_>,
     mut writer: RowWriter<impl Write>,
 ) -> anyhow::Result<Option<String>> {
@@ -112,7 +114,7 @@ async fn plain(
     Ok(note)
 }
 
-async fn lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
+async fn write_lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let names = rows.columns().iter().map(|name| terminal::escape(name));
     let names: Vec<String> = names.collect();
     let widths = names.iter().map(|name| name.chars().count());
@@ -129,7 +131,7 @@ async fn lines(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result
     Ok(())
 }
 
-async fn markdown(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
+async fn write_markdown(rows: &mut RowReader<'_>, out: &mut impl Write) -> anyhow::Result<()> {
     let line = |cells: Vec<String>| {
         let cells = cells
             .iter()

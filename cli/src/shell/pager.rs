@@ -14,10 +14,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::terminal::Escaping;
 
 /// Screen lines that are reserved for the summary and the prompt.
-const LINES_KEPT: usize = 2;
+const RESERVED_LINES: usize = 2;
 /// The default of `LESS`. Colours work, and the text stays on the screen afterwards.
 const LESS_OPTIONS: &str = "FRX";
-/// This is appended to `PAGER`. If that program does not exist, `sh` says so, and `cat` shows the text.
+/// Shell code appended to `$PAGER`. It falls back to `cat` if the pager cannot be run (exit code 126 or 127).
 const CAT_FALLBACK: &str = "\ncase $? in 126|127) exec cat;; esac";
 /// Exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
@@ -49,7 +49,7 @@ impl Pager {
         Screen {
             out,
             room: size.map(|size| ScreenSpace {
-                lines: usize::from(size.ws_row).saturating_sub(LINES_KEPT),
+                lines: usize::from(size.ws_row).saturating_sub(RESERVED_LINES),
                 columns: usize::from(size.ws_col).max(1),
                 column: 0,
             }),
@@ -72,7 +72,7 @@ struct ScreenSpace {
 
 impl ScreenSpace {
     /// Subtracts the text from the remaining space. Returns `false` if it does not fit.
-    fn takes(&mut self, text: &[u8]) -> bool {
+    fn try_consume(&mut self, text: &[u8]) -> bool {
         for byte in text {
             // UTF-8 continuation bytes take no space.
             let is_character = byte & 0xc0 != 0x80;
@@ -144,7 +144,7 @@ impl Write for Screen<'_> {
         let Some(room) = &mut self.room else {
             return self.out.write(text);
         };
-        let fits = room.takes(text);
+        let fits = room.try_consume(text);
         self.buffer.extend_from_slice(text);
         if !fits {
             self.open()?;
@@ -163,7 +163,7 @@ impl Write for Screen<'_> {
 
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
-        // `close` was called already, unless another error is being reported.
+        // Ignore the error: callers run `close` themselves, unless they are already returning another error.
         let _ = self.close();
     }
 }
@@ -187,7 +187,7 @@ fn start() -> Option<Child> {
     }
 }
 
-/// Decides what Ctrl-C does. The terminal sends it to the pager and to this program alike.
+/// Ctrl-C handling. The pager and this program both receive the signal, so this program ignores it while paging.
 #[derive(Debug, Default)]
 struct CtrlC {
     /// Whether a pager has the terminal.
@@ -239,10 +239,10 @@ mod tests {
             ("123456789012", true),
             ("1234567890123", false),
         ] {
-            assert_eq!(room().takes(text.as_bytes()), fits, "{text:?}");
+            assert_eq!(room().try_consume(text.as_bytes()), fits, "{text:?}");
             // Writing byte by byte gives the same result.
             let mut room = room();
-            let takes = |byte: &u8| room.takes(&[*byte]);
+            let takes = |byte: &u8| room.try_consume(&[*byte]);
             assert_eq!(text.as_bytes().iter().all(takes), fits, "{text:?}");
         }
     }

@@ -5,11 +5,11 @@ pub(crate) type Step = (i64, i64, i64, String);
 
 pub(crate) fn tree(steps: &[Step]) -> String {
     let mut out = "QUERY PLAN\n".to_owned();
-    branch(steps, 0, "", &mut out);
+    write_subtree(steps, 0, "", &mut out);
     out
 }
 
-fn branch(steps: &[Step], of: i64, before: &str, out: &mut String) {
+fn write_subtree(steps: &[Step], of: i64, before: &str, out: &mut String) {
     // A step's id is greater than its parent's, so the recursion ends.
     let own = steps.iter().filter(|step| step.1 == of && step.0 > of);
     let mut own = own.peekable();
@@ -20,7 +20,7 @@ fn branch(steps: &[Step], of: i64, before: &str, out: &mut String) {
             ("`--", "   ")
         };
         out.push_str(&format!("{before}{corner}{text}\n"));
-        branch(steps, *id, &format!("{before}{below}"), out);
+        write_subtree(steps, *id, &format!("{before}{below}"), out);
     }
 }
 

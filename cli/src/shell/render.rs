@@ -23,7 +23,7 @@ pub(crate) struct ReadStats {
     pub(crate) waited: Duration,
     /// Whether the user stopped reading before the end.
     pub(crate) is_partial: bool,
-    /// This is shown after the rows, when the pager is closed.
+    /// A message for the user, printed after the rows once the pager has closed.
     pub(crate) note: Option<String>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn literal(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
         Value::Integer(value) => value.to_string(),
-        // As SQLite writes it.
+        // Spell infinity as SQLite does.
         Value::Real(value) if value.is_infinite() => {
             if *value > 0.0 { "Inf" } else { "-Inf" }.to_owned()
         }

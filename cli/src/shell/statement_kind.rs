@@ -4,7 +4,7 @@ use tidemark_protocol::sql::{TokenKind, tokens};
 
 const CHANGES_ROWS: [&str; 4] = ["insert", "replace", "update", "delete"];
 const CHANGES_SCHEMA: [&str; 5] = ["create", "alter", "drop", "analyze", "reindex"];
-/// The functions that report what the connection did before.
+/// The SQL functions whose result depends on the connection's earlier statements.
 const STATE_FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
 /// What a statement does.
@@ -43,7 +43,9 @@ impl Kind {
             Self::Rollback
         } else if first.is_any(&["savepoint", "release", "rollback"]) {
             Self::Savepoint
-        } else if first.is("vacuum") || setting(statement).is_some_and(|it| it == "foreign_keys") {
+        } else if first.is("vacuum")
+            || pragma_name(statement).is_some_and(|it| it == "foreign_keys")
+        {
             Self::NoTransaction
         } else if first.is_any(&["select", "values", "explain"])
             || (first.is("with") && !has(&["into", "update", "delete"]))
@@ -80,12 +82,12 @@ impl Kind {
 }
 
 /// The name, in lower case, of a PRAGMA that is given a value.
-pub(crate) fn setting(statement: &str) -> Option<String> {
+pub(crate) fn pragma_name(statement: &str) -> Option<String> {
     let mut words = tokens(statement);
     words.next().filter(|first| first.is("pragma"))?;
     let rest: Vec<&str> = words.take(4).map(|token| token.text).collect();
     match rest[..] {
-        [_, ".", name, "=" | "(", ..] | [name, "=" | "(", ..] => Some(bare(name)),
+        [_, ".", name, "=" | "(", ..] | [name, "=" | "(", ..] => Some(normalize_name(name)),
         _ => None,
     }
 }
@@ -93,9 +95,10 @@ pub(crate) fn setting(statement: &str) -> Option<String> {
 /// Whether a statement sets something that may change what later queries return.
 pub(crate) fn affects_reads(statement: &str) -> bool {
     let irrelevant = ["foreign_keys", "info", "_list", "_check"];
-    // Temporary tables count too: only the connection that created one gets a helpful error once it is gone.
+    // Also true for a temporary table: later queries must use its connection, to get a clear error once the table is gone.
     is_temporary(statement)
-        || setting(statement).is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
+        || pragma_name(statement)
+            .is_some_and(|name| !irrelevant.iter().any(|end| name.ends_with(end)))
 }
 
 /// Whether a statement may make a temporary object.
@@ -114,10 +117,10 @@ pub(crate) fn needs_connection(statement: &str) -> bool {
 pub(crate) fn names(statement: &str) -> impl Iterator<Item = String> {
     tokens(statement)
         .filter(|token| matches!(token.kind, TokenKind::Word | TokenKind::Quoted))
-        .map(|token| bare(token.text))
+        .map(|token| normalize_name(token.text))
 }
 
-fn bare(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     tidemark_protocol::sql::unquoted(name).to_ascii_lowercase()
 }
 

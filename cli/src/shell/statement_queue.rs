@@ -1,12 +1,11 @@
-//! Statements that wait to be sent, and which of them share a request.
+//! Queues the shell's statements, and batches them into requests to save round trips.
 //!
-//! The node stops a request at its first error, so a script may batch statements. Three rules keep the outcome the same as sending
-//! them one by one:
+//! A batch must behave as if its statements were sent one by one. The node stops a batch at its first error, and three rules do the rest:
 //!
-//! - A statement that may return rows ends its request. Printing them may end the script, as when the pipe is closed.
-//! - Outside of a transaction only plain INSERTs share a request. The node deduplicates a write only if it changed something, so a
-//!   retry could run a DELETE that found nothing again, after the statements that follow it.
-//! - The COMMIT of an earlier request's BEGIN goes alone, so that a retry learns whether it happened.
+//! - A statement that may return rows ends its batch. Printing can fail (a closed pipe), and later statements must then not run.
+//! - Outside a transaction, only plain INSERTs are batched. When a batch is retried, the node skips only the statements that changed
+//!   something. A DELETE that matched no rows would run again, and could delete rows that later statements inserted.
+//! - If a transaction began in an earlier request, its COMMIT is sent alone, so that a retry can determine whether it committed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +21,6 @@ pub(crate) const BYTES_MAX: usize = 4 << 20;
 /// The batch size of autocommit INSERTs grows while a request takes less than this.
 const BATCH_TIME: Duration = Duration::from_millis(200);
 
-/// One statement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct QueuedStatement {
     pub(crate) sql: String,
@@ -48,7 +46,7 @@ pub(crate) struct StatementQueue {
     /// Whether the first error ends the program.
     pub(crate) is_script: bool,
     /// How many INSERTs may follow the first one of a request outside of a transaction.
-    inserts_ahead: usize,
+    extra_inserts_max: usize,
 }
 
 impl QueuedStatement {
@@ -114,12 +112,12 @@ impl StatementQueue {
             );
         }
         let mut steps = self.groups.pop_front()?;
-        self.lock_early(&mut steps[0]);
+        self.upgrade_to_immediate(&mut steps[0]);
         let mut bytes = steps[0].sql.len();
         while steps.len() < STATEMENTS_MAX
             && let Some([next]) = self.groups.front().map(Vec::as_slice)
             && bytes + next.sql.len() <= BYTES_MAX
-            && self.may_follow(&steps, next, in_transaction)
+            && self.can_join_batch(&steps, next, in_transaction)
         {
             bytes += next.sql.len();
             steps.extend(self.groups.pop_front()?);
@@ -136,7 +134,7 @@ impl StatementQueue {
 
     /// Adapts the batch size to how long `count` autocommit statements took, so that no request nears its deadline.
     pub(crate) fn record_duration(&mut self, count: usize, took: Duration) {
-        self.inserts_ahead = if took < BATCH_TIME {
+        self.extra_inserts_max = if took < BATCH_TIME {
             2 * count
         } else {
             count / 2
@@ -145,7 +143,7 @@ impl StatementQueue {
 
     /// Makes a plain BEGIN wait for the write lock if a write is known to follow. Otherwise that write would fail
     /// whenever another client commits in between.
-    fn lock_early(&self, step: &mut QueuedStatement) {
+    fn upgrade_to_immediate(&self, step: &mut QueuedStatement) {
         let is_plain = || tokens(&step.sql).all(|it| it.is_any(&["begin", "transaction", ";"]));
         let kinds = self.groups.iter().flatten().map(|step| step.kind);
         let mut within = kinds.take_while(|kind| !matches!(kind, Kind::Commit | Kind::Rollback));
@@ -154,7 +152,7 @@ impl StatementQueue {
         }
     }
 
-    fn may_follow(
+    fn can_join_batch(
         &self,
         steps: &[QueuedStatement],
         next: &QueuedStatement,
@@ -168,12 +166,14 @@ impl StatementQueue {
             return goes_on && is_plain(next);
         }
         if first.kind == Kind::Begin && (first.is_wrapped || self.is_script) {
-            // Send this COMMIT separately, or the node would see a lone statement for a temporary object, which it refuses.
+            // The node rejects a transaction that only creates a temporary object if it arrives in one request. Send COMMIT separately.
             let is_lone_temporary = steps.len() == 2 && statement_kind::is_temporary(&last.sql);
             let ends = next.kind == Kind::Commit && !is_lone_temporary;
             return (steps.len() == 1 || goes_on) && (is_plain(next) || ends);
         }
-        first.kind == Kind::Insert && next.kind == Kind::Insert && steps.len() <= self.inserts_ahead
+        first.kind == Kind::Insert
+            && next.kind == Kind::Insert
+            && steps.len() <= self.extra_inserts_max
     }
 }
 
@@ -186,7 +186,7 @@ mod tests {
     fn requests(texts: &[&str]) -> Vec<String> {
         let mut queue = StatementQueue {
             is_script: true,
-            inserts_ahead: 10,
+            extra_inserts_max: 10,
             ..StatementQueue::default()
         };
         for text in texts {

@@ -5,14 +5,14 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Cursor, Read, Seek as _,
 use tidemark_protocol::dump::TruncationCheck;
 
 /// A reader that yields whole lines as soon as they arrive. Reading fails at a truncated export.
-pub(super) struct WholeExports<R> {
+pub(super) struct ExportBuffer<R> {
     input: BufReader<R>,
     check: TruncationCheck,
     /// Checked input that is ready to be read.
     ready: Box<dyn Read + Send>,
 }
 
-impl<R: Read> WholeExports<R> {
+impl<R: Read> ExportBuffer<R> {
     pub(super) fn new(input: BufReader<R>) -> Self {
         Self {
             input,
@@ -54,7 +54,7 @@ impl<R: Read> WholeExports<R> {
     }
 }
 
-impl<R: Read> Read for WholeExports<R> {
+impl<R: Read> Read for ExportBuffer<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes = self.ready.read(buffer)?;
         if bytes > 0 || buffer.is_empty() {
@@ -80,7 +80,7 @@ mod tests {
             let read = |text: &str| {
                 let mut passed = String::new();
                 let input = BufReader::with_capacity(capacity, text.as_bytes());
-                let outcome = WholeExports::new(input).read_to_string(&mut passed);
+                let outcome = ExportBuffer::new(input).read_to_string(&mut passed);
                 (outcome.is_ok(), passed)
             };
             assert_eq!(read(&whole), (true, whole.clone()));

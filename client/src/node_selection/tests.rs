@@ -78,7 +78,7 @@ impl World {
         for probe in &probes {
             let there = found.iter().find(|(name, ..)| url(name) == *probe);
             let result = there.and_then(|(_, node, far)| seen(*node, *far));
-            self.selection.probed(probe, result);
+            self.selection.record_probe(probe, result);
         }
         self.selection.end_round(self.now, MIDDLE);
         probes
@@ -211,7 +211,7 @@ fn somebody_else_at_an_address_of_the_map_is_not_asked() {
     // The node id matches, but the cluster id differs or is missing.
     for cluster in [Some(ClusterId(0xc2)), None] {
         let stranger = seen(7, ms(1)).map(|seen| ProbeResult { cluster, ..seen });
-        world.selection.probed(&url("told"), stranger);
+        world.selection.record_probe(&url("told"), stranger);
         world.selection.end_round(world.now, MIDDLE);
         world.asks("given");
     }
@@ -274,7 +274,7 @@ fn replica_that_lost_its_primary_is_left_though_it_answers() {
     world.begin_round(&both);
     world.asks("given");
     assert_eq!(
-        world.selection.map_from(),
+        world.selection.map_source(),
         Some(url("given")),
         "to see it come back"
     );
@@ -295,7 +295,7 @@ fn rounds_and_their_probes_are_bounded() {
     let mut maps = 0;
     for _ in 0..12 {
         assert!(world.selection.begin_round_if_due(world.now));
-        if world.selection.map_from().is_some() {
+        if world.selection.map_source().is_some() {
             maps += 1;
             world.apply_map(&map(&nodes));
         }
@@ -306,7 +306,7 @@ fn rounds_and_their_probes_are_bounded() {
                 .iter()
                 .find(|one| super::tests::url(one.0) == *url)
                 .expect("one of them");
-            world.selection.probed(url, seen(*node, *far));
+            world.selection.record_probe(url, seen(*node, *far));
         }
         probed.extend(probes);
         world.selection.end_round(world.now, MIDDLE);

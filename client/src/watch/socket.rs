@@ -1,9 +1,9 @@
-//! The task that owns a session's WebSocket.
+//! The task that runs the WebSocket shared by a session's live queries (watches).
 //!
-//! The first watch starts the task. It ends with the last watch, or with an error that it passes to all watches. The socket is
-//! upgraded from a request of the HTTP client, so it uses the same TLS and proxies.
+//! The task starts with the first watch. It exits when the last watch is dropped, or on a fatal error, which all watches receive. It
+//! connects through the HTTP client, so the same TLS and proxy settings apply.
 //!
-//! The session records each bookmark received. A new connection resumes from the session's bookmark, so answers never get older.
+//! After a disconnect it resumes from the session's newest bookmark, so results never go back in time.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use super::Latest;
 use super::watches::{Entry, Watches};
 use crate::client::Client;
 use crate::error::Error;
-use crate::reconnect::{self, Connected, Disconnect, Reconnect, SILENCE_MAX};
+use crate::reconnect::{self, Connected, Disconnect, IDLE_TIMEOUT, Reconnect};
 use crate::session_state::SessionState;
 use crate::target::Target;
 use crate::transport::{Call, Effect};
 
-/// The library's default is sixteen times this, which adds up in a program with many sessions.
+/// The WebSocket read buffer size. The library's default is 16 times larger, too much for a program with many sessions.
 const READ_BUFFER_BYTES: usize = 8 << 10;
 
 /// A session's handle to its socket task, if one is running.
@@ -46,7 +46,7 @@ pub(crate) struct SharedSocket {
 #[derive(Debug, Default)]
 struct Handle {
     last_id: u64,
-    /// The queue holds two commands for each watch at most.
+    /// The task's command queue. It needs no limit: each watch sends only one `Add` and one `Remove`.
     commands: Option<mpsc::WeakUnboundedSender<Command>>,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // The task may have failed.
+        // Sending fails only if the task has exited, and then there is nothing to remove.
         let _ = self.commands.send(Command::Remove(self.id));
     }
 }
@@ -146,7 +146,7 @@ impl Task {
                     Connected::NotYet(reason) => self.watches.set_stale(&reason),
                     Connected::Yes(response) => match self.serve(&client, response).await {
                         Ok(()) => return Ok(()),
-                        Err(broken) => self.reconnect.record_break(broken)?,
+                        Err(broken) => self.reconnect.on_disconnect(broken)?,
                     },
                 },
             }
@@ -202,7 +202,7 @@ impl Task {
                     self.retry_at = None;
                     self.watches.retry_postponed();
                 }
-                () = sleep_until(received + SILENCE_MAX) => return Err(Disconnect::silence()),
+                () = sleep_until(received + IDLE_TIMEOUT) => return Err(Disconnect::silence()),
             }
         }
     }
@@ -235,7 +235,7 @@ impl Task {
             ServerMessage::Stale { message } => {
                 self.reconnect.record_stale();
                 self.watches.set_stale(&message);
-                // If all nodes are stale, stay with one until its next heartbeat. Otherwise a new watch would get no answer.
+                // Try another node. If all are stale, stay connected until the next heartbeat, so that new watches still get a result.
                 let nodes = self.shared.target.client().nodes().count();
                 self.stale_nodes = (self.stale_nodes + 1) % (nodes + 1);
                 if nodes > 1 && self.stale_nodes > 0 {
@@ -258,7 +258,7 @@ impl Task {
                 let Some(id) = id else {
                     return Err(Disconnect::Failed(error));
                 };
-                if self.watches.refuse(id, error) {
+                if self.watches.on_watch_error(id, error) {
                     let (_, pause) = self.shared.target.client().backoff();
                     self.retry_at.get_or_insert(Instant::now() + pause);
                 }
@@ -270,7 +270,7 @@ impl Task {
 }
 
 fn call(client: &Client, path: &str) -> Call {
-    let mut call = client.plain(Method::GET, path.to_owned(), Effect::None);
+    let mut call = client.new_call(Method::GET, path.to_owned(), Effect::None);
     let key = HeaderValue::try_from(generate_key()).expect("base64 fits a header");
     call.headers.extend([
         (CONNECTION, HeaderValue::from_static("upgrade")),

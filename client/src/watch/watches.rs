@@ -36,12 +36,12 @@ pub(super) struct Entry {
     statement: Statement,
     every: Option<Duration>,
     latest: watch::Sender<Latest>,
-    step: Step,
+    step: WatchState,
 }
 
 /// The state of a watch on the current connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum WatchState {
     Unsent,
     /// `state` messages do not apply to the watch until one has its first answer.
     Sent,
@@ -60,7 +60,7 @@ impl Entry {
             statement,
             every,
             latest,
-            step: Step::Unsent,
+            step: WatchState::Unsent,
         }
     }
 
@@ -87,11 +87,11 @@ impl Watches {
 
     pub(super) fn remove(&mut self, id: u64) {
         let step = self.entries.remove(&id).map(|entry| entry.step);
-        if matches!(step, Some(Step::Sent | Step::Answered)) {
+        if matches!(step, Some(WatchState::Sent | WatchState::Answered)) {
             self.dropped.push(id);
         }
-        // The watch may have been sent in place of a `reach` message, so allow a new `reach`.
-        if step == Some(Step::Sent) {
+        // The removed watch may have carried the request to catch up to a bookmark. Clear `asked` so that it is resent.
+        if step == Some(WatchState::Sent) {
             self.asked = None;
         }
     }
@@ -100,7 +100,7 @@ impl Watches {
     pub(super) fn start_over(&mut self) {
         self.dropped.clear();
         for entry in self.entries.values_mut() {
-            entry.step = Step::Unsent;
+            entry.step = WatchState::Unsent;
         }
     }
 
@@ -109,9 +109,10 @@ impl Watches {
         let dropped = self.dropped.drain(..);
         let mut messages: Vec<_> = dropped.map(|id| ClientMessage::Unwatch { id }).collect();
         for (&id, entry) in &mut self.entries {
-            if entry.step == Step::Unsent {
-                // The watch's `after` replaces a `reach` message, except for an interval query, which may be slow.
-                (entry.step, self.asked) = (Step::Sent, newest.filter(|_| entry.every.is_none()));
+            if entry.step == WatchState::Unsent {
+                // `after` makes the node catch up to `newest`, so no `Reach` is needed. Interval queries may be too slow for that.
+                (entry.step, self.asked) =
+                    (WatchState::Sent, newest.filter(|_| entry.every.is_none()));
                 let params = entry.statement.params.iter();
                 messages.push(ClientMessage::Watch(WatchMessage {
                     id,
@@ -143,10 +144,10 @@ impl Watches {
         let mut answers: BTreeMap<_, _> = answers.into_iter().map(|it| (it.id, it)).collect();
         for (id, entry) in &mut self.entries {
             let answer = answers.remove(id);
-            if answer.is_none() && entry.step != Step::Answered {
+            if answer.is_none() && entry.step != WatchState::Answered {
                 continue;
             }
-            entry.step = Step::Answered;
+            entry.step = WatchState::Answered;
             entry.latest.send_modify(|latest| {
                 latest.stale = stale.map(str::to_owned);
                 if let Some(answer) = answer {
@@ -172,14 +173,14 @@ impl Watches {
     }
 
     /// Handles the node's error for one watch. Returns whether it will be retried, which needs a temporary error and an earlier answer.
-    pub(super) fn refuse(&mut self, id: u64, error: Error) -> bool {
-        // The node may have ignored the watch's `after` bookmark, so allow a new `reach`.
+    pub(super) fn on_watch_error(&mut self, id: u64, error: Error) -> bool {
+        // The rejected watch may have carried the request to catch up to a bookmark. Clear `asked` so that it is resent.
         self.asked = None;
         let Some(entry) = self.entries.get_mut(&id) else {
             return false;
         };
         if crate::reconnect::is_temporary(&error) && entry.latest.borrow().answer.is_some() {
-            entry.step = Step::Postponed;
+            entry.step = WatchState::Postponed;
             entry.set_stale(Some(&error.to_string()));
             return true;
         }
@@ -190,8 +191,8 @@ impl Watches {
 
     pub(super) fn retry_postponed(&mut self) {
         for entry in self.entries.values_mut() {
-            if entry.step == Step::Postponed {
-                entry.step = Step::Unsent;
+            if entry.step == WatchState::Postponed {
+                entry.step = WatchState::Unsent;
             }
         }
     }

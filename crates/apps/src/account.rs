@@ -1,7 +1,7 @@
 //! Per-user rate and concurrency limits at this node, across all of a user's tokens and connections.
 //!
-//! Each rate is tracked as the time up to which the user's allowance is spent. Calls and CPU time move it forward. A call's CPU time
-//! is known only afterwards, so it delays the next calls.
+//! Each rate limit is a leaky bucket, stored as the time at which it will be empty. Usage moves that time forward, and calls are
+//! rejected while it is too far ahead. CPU time is known only after a call, so it throttles the following calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::time::Instant;
 
 use crate::settings::UserLimits;
 
-/// A user may spend this period's allowance in one burst. By default that is enough to start all of their watches.
+/// The burst size, in seconds' worth of the rate limit. By default it lets a user start all allowed live queries at once.
 const BURST: Duration = Duration::from_secs(6);
 /// The longest time for which a user is throttled, however much CPU time they have used.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const THROTTLE_MAX: Duration = Duration::from_secs(60);
 /// The limit on the total result size of a user's live queries.
-const HELD_BYTES_MAX: usize = 16 << 20;
+const LIVE_BYTES_MAX: usize = 16 << 20;
 const ACCOUNTS_MIN: usize = 1024;
 
 /// A kind of user activity with its own concurrency limit.
@@ -55,7 +55,7 @@ struct State {
 #[derive(Debug)]
 pub struct Permit(Arc<Account>, Activity);
 
-/// The accounts of one app, by subject.
+/// The rate-limit state of one app's users, by JWT subject.
 #[derive(Default)]
 pub(crate) struct Accounts(Mutex<Table>);
 
@@ -89,8 +89,8 @@ impl Account {
     /// Counts processor time that the node has spent for the user.
     pub fn charge(&self, time: Duration) {
         let (now, mut state) = (Instant::now(), self.state.lock());
-        let until = state.time_until.max(now) + time.min(WAIT_MAX).div_f64(self.limits.core);
-        state.time_until = until.min(now + BURST + WAIT_MAX);
+        let until = state.time_until.max(now) + time.min(THROTTLE_MAX).div_f64(self.limits.core);
+        state.time_until = until.min(now + BURST + THROTTLE_MAX);
         drop(state);
         if until > now + BURST {
             self.spent.notify_waiters();
@@ -112,8 +112,8 @@ impl Account {
     pub fn hold(&self, old: usize, new: usize) -> Result<(), Failure> {
         let mut state = self.state.lock();
         let total = state.held_bytes - old + new;
-        if new > old && total > HELD_BYTES_MAX {
-            let limit = format!("{HELD_BYTES_MAX} bytes of live answers");
+        if new > old && total > LIVE_BYTES_MAX {
+            let limit = format!("{LIVE_BYTES_MAX} bytes of live answers");
             return Err(user_limit(&limit));
         }
         state.held_bytes = total;

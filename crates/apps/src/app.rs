@@ -1,4 +1,4 @@
-//! The apps of a node. They may change while it runs.
+//! The apps of a node, reloadable at run time. An app lets the end users of one JWT issuer access databases.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,8 +33,8 @@ pub struct Apps {
 #[debug("App({name})")]
 pub struct App {
     pub name: String,
-    /// The names of the claims that the app reads besides the subject, or JSON pointers to them, as a JSON array in ASCII. With
-    /// these, a client can tell a renewed token from one for another organisation.
+    /// The JWT claims that the app uses besides the subject, as an ASCII JSON array of names or JSON pointers. A client compares
+    /// these claims to distinguish a renewed token from a token for another organisation.
     pub claims_json: String,
     pub(crate) settings: Settings,
     /// The issuer's keys, shared by apps with the same key source. `None` if the app has only test users.
@@ -73,7 +73,7 @@ impl Apps {
     }
 
     /// Reloads the files that the apps refer to whenever this app's CA certificate file changes.
-    async fn follow_authorities(&self, app: &App) {
+    async fn watch_ca_file(&self, app: &App) {
         if let Some((path, content)) = &app.authorities {
             follow_files(&[path], vec![content.clone()], |_| {
                 info!(app = app.name, "the authorities of the app were changed");
@@ -89,7 +89,7 @@ impl Apps {
             .expect("all of its apps are in effect");
     }
 
-    /// Replaces the apps with those in `text`. An unchanged app never fails, so its broken key file blocks no other app's change.
+    /// Replaces the apps with those in `text`. If an unchanged app's key file is unusable, it keeps its keys and is no error.
     fn apply(&self, path: &Path, text: &str) -> Result<(), String> {
         let folder = path.parent().unwrap_or(Path::new(""));
         let (old, mut all) = (self.all.borrow().clone(), BTreeMap::<_, Arc<App>>::new());
@@ -161,7 +161,7 @@ impl Apps {
             let keep = sources
                 .values()
                 .map(|(app, keys)| keys.refresh(&app.name, &folder, &environment));
-            let follow = apps.iter().map(|app| self.follow_authorities(app));
+            let follow = apps.iter().map(|app| self.watch_ca_file(app));
             let all = join(
                 join_all(Vec::from_iter(keep)),
                 join_all(Vec::from_iter(follow)),
@@ -218,7 +218,7 @@ mod tests {
 
         renew();
         let keys = first.keys.as_ref().unwrap();
-        let following = apps.follow_authorities(&first);
+        let following = apps.watch_ca_file(&first);
         tokio::time::timeout(std::time::Duration::from_secs(10), following)
             .await
             .unwrap_err();

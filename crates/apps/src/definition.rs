@@ -1,7 +1,8 @@
-//! One named statement, and the SQL that a call of it runs.
+//! A named statement, which end users call like a stored procedure, and the SQL that a call runs.
 //!
-//! The engine knows nothing of definitions. Each condition is a SELECT that uses an invalid JSON path unless the condition holds,
-//! which undoes the transaction. SQLite's error quotes that path, and the index of the failed text says which condition it was.
+//! A definition can have conditions that abort the call, but SQLite has no assert statement. So each condition becomes a SELECT that
+//! raises an invalid-JSON-path error if the condition is false, which rolls the transaction back. The index of the failed statement
+//! identifies the condition.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub struct Step {
     pub sql: String,
     pub line: usize,
     pub only_reads: bool,
-    /// The error word of `-- require:`, which the caller gets if the statement returns or changes no row.
+    /// The error name from `-- require:`. The caller gets this error if the statement returns or changes no row.
     pub require: Option<String>,
     pub(crate) sources: Vec<Source>,
 }
@@ -59,7 +60,7 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub struct Transaction<'d> {
     pub statements: Vec<Statement>,
-    /// For each statement that checks a `require`, the error word to return if it fails.
+    /// For each statement that checks a `require`, the error name to return if it fails.
     words: Vec<Option<&'d str>>,
 }
 
@@ -68,7 +69,7 @@ impl Definition {
     pub fn of_source(name: &str, source: &str) -> Result<Self, String> {
         let definitions = parse_statements(source).map_err(|error| error.to_string())?;
         match <[Self; 1]>::try_from(definitions) {
-            // The precondition compares the stored text, which may have more around the definition.
+            // Keep the full stored text, including what surrounds the definition: `precondition` compares it with the view.
             Ok([it]) if it.name == name => Ok(Self {
                 source: source.to_owned(),
                 ..it
@@ -98,7 +99,7 @@ impl Definition {
         })
     }
 
-    /// Returns the statement that fails unless the view has this definition.
+    /// Returns a statement that aborts the call if this definition is no longer the one stored in the database.
     pub fn precondition(&self) -> Statement {
         fail::fail_point!("sabotage::precondition", |_| without_params(condition("0")));
         let is_missing =
@@ -130,7 +131,7 @@ impl Definition {
             if word.is_none() {
                 all.push((statement, None));
             } else if step.only_reads {
-                // SQLite ignores a DISTINCT right inside EXISTS, which changes what an OFFSET leaves.
+                // The extra subquery is needed: SQLite ignores DISTINCT directly inside EXISTS, which matters with an OFFSET.
                 let sql = condition(&format!("NOT EXISTS (SELECT 1 FROM ({}))", step.sql));
                 all.push((
                     Statement {
@@ -171,7 +172,7 @@ impl Step {
 }
 
 impl<'d> Transaction<'d> {
-    /// Returns a transaction whose precondition always fails. It can only be answered from the table of earlier requests.
+    /// Returns a transaction that always fails if executed. A retry sends it to fetch the first attempt's stored response.
     pub fn of_retry() -> Self {
         Self {
             statements: vec![without_params(condition("1"))],
@@ -179,7 +180,7 @@ impl<'d> Transaction<'d> {
         }
     }
 
-    /// Returns the error word of the `require` that caused `failure`. Fails with [`Precondition::unmet`] if the precondition did.
+    /// Returns the error name of the `require` that caused `failure`. Fails with [`Precondition::unmet`] if the precondition did.
     pub fn refusal(&self, failure: &Failure) -> Result<Option<&'d str>, Failure> {
         match failure.text.filter(|_| failure.kind == FailureKind::Sql) {
             Some(0) => Err(Precondition::unmet()),
@@ -195,8 +196,8 @@ fn condition(is_unmet: &str) -> String {
     format!("SELECT json_type('0', iif({is_unmet}, '{UNMET}', NULL)) AS {CONDITION}")
 }
 
-/// Returns the columns and rows of a call's last statement, from D1 results in array form. Takes no definition, because a replayed
-/// response may come from an older one. `None`: the response was not stored.
+/// Extracts the columns and rows of a call's last statement from D1's JSON, or `None` if the response was not stored. Conditions are
+/// skipped by their column name, because a replayed response may come from an older definition.
 pub fn last_rows(results: &[u8]) -> Option<&str> {
     #[derive(Deserialize)]
     struct Element<'a> {

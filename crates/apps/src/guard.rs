@@ -1,6 +1,7 @@
-//! Detects a `require` that can never fail, because its statement yields a row whatever the database holds.
+//! A lint for `-- require:`, which rejects a call if its statement yields no row. It finds statements that always yield a row, such
+//! as `SELECT count(*) …`, and so protect nothing.
 //!
-//! The check is syntactic, and reports only certain cases. SQL that it does not understand counts as able to fail.
+//! The check is syntactic. SQL that it does not understand is not reported.
 
 mod syntax;
 #[cfg(test)]
@@ -10,7 +11,7 @@ use std::cell::Cell;
 
 use tidemark_protocol::sql::{TokenKind, unquoted};
 
-use self::syntax::{Item, Select, Table, parse, position, split, without_with};
+use self::syntax::{Item, Select, Table, parse, position, split, split_ctes};
 use crate::definition::Step;
 
 const AGGREGATES: [&str; 12] = [
@@ -61,7 +62,7 @@ impl Step {
             outer: None,
             descents: &Cell::new(0),
         };
-        let (tables, body) = without_with(&statement);
+        let (tables, body) = split_ctes(&statement);
         if !self.only_reads {
             return scope
                 .with(&tables)
@@ -101,12 +102,12 @@ impl<'a> Scope<'a> {
     }
 
     fn has_row(&self, query: &[Item<'_>]) -> bool {
-        let (tables, body) = without_with(query);
+        let (tables, body) = split_ctes(query);
         let limit = position(body, &["LIMIT"]).map(|at| &body[at + 1..]);
         if !self.may_descend() || !limit.is_none_or(keeps_first_row) {
             return false;
         }
-        // Compounds group from the left, so only what a UNION adds after the last EXCEPT or INTERSECT is sure to stay.
+        // EXCEPT and INTERSECT may remove any row to their left. So only UNION terms after the last of them guarantee a row.
         let last = split(body, &["EXCEPT", "INTERSECT"])
             .pop()
             .unwrap_or_default();

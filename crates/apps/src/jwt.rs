@@ -1,6 +1,6 @@
 //! Parses, verifies and signs JSON Web Tokens (RFC 7519), for end users and for servers.
 //!
-//! The caller chooses the key, checks the claims, and words each refusal.
+//! The caller chooses the key, checks the claims, and writes the error messages.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;

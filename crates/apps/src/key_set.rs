@@ -1,6 +1,6 @@
 //! Reads an issuer's public keys (RFC 7517), and verifies signatures with them.
 //!
-//! The key decides the algorithm. A token that names another one is refused, whatever its signature.
+//! Each key allows one algorithm. A token whose `alg` header names a different algorithm is rejected.
 
 use std::sync::Arc;
 

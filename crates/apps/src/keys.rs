@@ -1,10 +1,10 @@
-//! Keeps an issuer's keys up to date, also through its outages and this node's restarts.
+//! Fetches and caches a JWT issuer's public keys.
 //!
-//! One task fetches, so a client that goes away cannot cancel a fetch. It fetches at an interval, and when a token names an unknown
-//! key, but never twice within [`PAUSE`]. The last good set is kept on disk, and stays valid for a day.
+//! A background task fetches them periodically and when a token names an unknown key, but at most once per [`FETCH_GAP_MIN`]. Requests only
+//! wait for that task, so a client's disconnect cannot cancel a fetch. The last good key set is cached on disk and stays valid for a
+//! day, to survive issuer outages and node restarts.
 //!
-//! Trap: a stored set that no task renews may have a key that the issuer has withdrawn since. So it is discarded as soon as no app
-//! has its source, or a newer set cannot replace it.
+//! An outdated cache file could contain a revoked key. So it is deleted when no app uses it, or when overwriting it fails.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -23,12 +23,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::key_set::{Key, KeySet};
-use crate::token::refused;
+use crate::token::invalid_token;
 
-const INTERVAL: Duration = Duration::from_secs(600);
-const FAILED_INTERVAL: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_secs(5);
-const FETCH_WAIT: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const FETCH_GAP_MIN: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const SET_TTL_MS: u64 = 24 * 3600 * 1000;
 const SET_BYTES_MAX: usize = 1 << 20;
 
@@ -107,19 +107,19 @@ impl Keys {
         if let Some(key) = known() {
             return Ok(key);
         }
-        if last.is_some_and(|(ended, _)| ended.elapsed() < PAUSE) {
+        if last.is_some_and(|(ended, _)| ended.elapsed() < FETCH_GAP_MIN) {
             return Err(unavailable());
         }
         self.fetch_requested.notify_waiters();
         // The key set cached on disk may be loaded before the fetch ends.
         let ended = fetches.wait_for(|now| *now != last || known().is_some());
-        let has_ended = timeout(2 * FETCH_WAIT, ended).await.is_ok();
+        let has_ended = timeout(2 * FETCH_TIMEOUT, ended).await.is_ok();
         let is_fresh = has_ended
             && fetches
                 .borrow()
                 .is_some_and(|(_, has_succeeded)| has_succeeded);
         known().ok_or_else(|| match is_fresh {
-            true => refused("names a key (kid) that its issuer does not list, or that is not for RS256, ES256 or EdDSA"),
+            true => invalid_token("names a key (kid) that its issuer does not list, or that is not for RS256, ES256 or EdDSA"),
             false => unavailable(),
         })
     }
@@ -128,7 +128,7 @@ impl Keys {
     pub(crate) fn check(&self, key: &Arc<Key>, now_ms: u64) -> Result<(), Failure> {
         match self.with_set(now_ms, |set| set.has(key)) {
             Some(true) => Ok(()),
-            Some(false) => Err(refused(
+            Some(false) => Err(invalid_token(
                 "was signed with a key that its issuer has withdrawn",
             )),
             None => Err(unavailable()),
@@ -149,7 +149,7 @@ impl Keys {
         environment: &Environment,
     ) -> Infallible {
         let (file, interval) = match &self.source {
-            KeySource::Url { .. } => (Some(folder.join(&self.name)), INTERVAL),
+            KeySource::Url { .. } => (Some(folder.join(&self.name)), REFRESH_INTERVAL),
             KeySource::File(_) => (None, Duration::ZERO),
         };
         if let Some(file) = file.clone().filter(|_| self.current.load().is_none()) {
@@ -201,7 +201,7 @@ impl Keys {
             let interval = if stored.is_some() {
                 interval
             } else {
-                FAILED_INTERVAL
+                RETRY_INTERVAL
             };
             if let Some((file, stored)) = file.clone().zip(stored)
                 && let Some(Err(error)) =
@@ -209,8 +209,8 @@ impl Keys {
             {
                 warn!(app = name, %error, "the issuer's keys cannot be stored, so a restart may need the issuer");
             }
-            sleep(PAUSE.saturating_sub(ended.elapsed())).await;
-            let _ = timeout(interval.saturating_sub(PAUSE), fetch_requested).await;
+            sleep(FETCH_GAP_MIN.saturating_sub(ended.elapsed())).await;
+            let _ = timeout(interval.saturating_sub(FETCH_GAP_MIN), fetch_requested).await;
         }
     }
 
@@ -235,7 +235,7 @@ impl Keys {
 /// Downloads a key set. Sends no client certificate, and follows no redirect.
 async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
     let options = HttpOptions {
-        connect_wait: FETCH_WAIT,
+        connect_wait: FETCH_TIMEOUT,
         idle_max: Duration::ZERO,
         idle_count_max: 0,
     };
@@ -246,7 +246,7 @@ async fn get(url: &Uri, trust: &Trust) -> Result<Vec<u8>, String> {
     let request = request
         .body(String::new())
         .map_err(|error| error.to_string())?;
-    let answer = client.exchange(request, FETCH_WAIT, SET_BYTES_MAX).await;
+    let answer = client.exchange(request, FETCH_TIMEOUT, SET_BYTES_MAX).await;
     let answer = answer.map_err(|error| with_causes(&error))?;
     match answer.status() {
         status if status.is_success() => Ok(answer.into_body().into()),
@@ -300,7 +300,7 @@ fn write(file: &DiskPath, stored: &CachedKeySet) -> std::io::Result<()> {
     // Fail early on a full disk: on a voter, the write would block and use up reserved space.
     if folder
         .parent()
-        .is_some_and(|it| it.space().is_ok_and(|space| space.for_growth() == 0))
+        .is_some_and(|it| it.space().is_ok_and(|space| space.free_for_growth() == 0))
     {
         return Err(std::io::ErrorKind::StorageFull.into());
     }
@@ -346,9 +346,9 @@ mod tests {
     async fn unknown_key_waits_for_the_first_fetch_and_not_only_for_the_stored_set() {
         let keys = Keys::new(KeySource::File(PathBuf::new()));
         let mut found = std::pin::pin!(keys.find(Some("new"), "EdDSA", 0));
-        timeout(PAUSE / 2, &mut found).await.unwrap_err();
+        timeout(FETCH_GAP_MIN / 2, &mut found).await.unwrap_err();
         keys.last_fetch.send_modify(|_| ());
-        timeout(PAUSE / 2, &mut found).await.unwrap_err();
+        timeout(FETCH_GAP_MIN / 2, &mut found).await.unwrap_err();
         keys.last_fetch.send_replace(Some((Instant::now(), true)));
         assert!(found.await.unwrap_err().message.contains("does not list"));
     }

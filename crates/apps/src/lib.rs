@@ -1,15 +1,15 @@
-//! What end users need to reach a database without a server in between. `tidemark-live` has the routes.
+//! Lets end users access a database directly, with a JWT and predefined SQL statements. `tidemark-live` has the HTTP routes.
 //!
-//! 1. The operator's file lists the [`Apps`]. An [`App`] joins one issuer of tokens to its databases, and keeps the issuer's keys.
-//! 2. A token that one of those keys has signed gives a [`User`], whose claims choose the database.
-//! 3. The user's [`Account`] at this node admits the call.
-//! 4. The call names a [`Definition`] in the database's view [`VIEW`]. It is bound to the arguments and the claims.
-//! 5. It runs behind a precondition, which fails unless the view still has this very definition in the state that the call sees.
+//! 1. A configuration file lists the [`Apps`]. Each [`App`] maps one JWT issuer to databases, and caches the issuer's public keys.
+//! 2. Verifying a token yields a [`User`], whose claims select the database.
+//! 3. The user's [`Account`] applies this node's rate limits.
+//! 4. The user calls a [`Definition`] by name: SQL stored in the database's view [`VIEW`]. Arguments and claims are its parameters.
+//! 5. The transaction first checks that the stored definition is unchanged, and then runs it.
 //!
 //! Invariants:
-//! - Nothing that a user sends becomes SQL.
-//! - An issuer's keys verify no token of servers, and a user has no right outside the app's routes.
-//! - Whatever is missing, unknown or ambiguous is refused.
+//! - User input is only bound as parameters, and never becomes SQL text.
+//! - An issuer's keys never verify a server's API token, and a user has no permissions outside the app's routes.
+//! - A request is rejected if anything that it needs is missing, unknown or ambiguous.
 
 mod account;
 mod app;

@@ -57,10 +57,10 @@ pub(crate) enum TokenType {
 #[derive(Clone, Copy, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct UserLimits {
-    /// Beginning a watch or a socket counts as a call.
+    /// The rate limit for calls. Starting a live query or opening a WebSocket counts as a call.
     pub calls_per_second: u32,
     pub concurrent_calls: usize,
-    /// The share of one processor core.
+    /// The CPU limit, as a fraction of one core.
     pub core: f64,
     pub watches: usize,
     pub sockets: usize,
@@ -183,7 +183,7 @@ impl Settings {
             }
         }
         let is_known = |name: &str| name == "sub" || self.claims.contains_key(name);
-        let example = self.database_with(|name| is_known(name).then(|| "0".repeat(32)));
+        let example = self.expand_name(|name| is_known(name).then(|| "0".repeat(32)));
         let example = example
             .map_err(|name| format!("database: {{{name}}} is neither sub nor one of `claims`"))?;
         d1::check_name(&example).map_err(|failure| format!("database: {failure}"))?;
@@ -207,12 +207,12 @@ impl Settings {
         })
     }
 
-    /// Returns the name of a user's database. A claim becomes a hash, since most subjects are no valid names.
+    /// Returns the name of a user's database. Claim values are hashed, because most are not valid in a database name.
     pub(crate) fn database_of<'t>(
         &self,
         claim: impl Fn(&str) -> Option<&'t Json>,
     ) -> Result<String, Failure> {
-        let name = self.database_with(|name| match claim(name)? {
+        let name = self.expand_name(|name| match claim(name)? {
             // Refuse values that unrelated users may share, such as `false` or an empty list, even if encoded as a string.
             Json::String(text) if !text.is_empty() && !text.starts_with(['[', '{']) => {
                 Some(crate::short_hash(text))
@@ -238,7 +238,7 @@ impl Settings {
     }
 
     /// Replaces each `{claim}` in the database's name. The error is the claim for which `digits` returned `None`.
-    fn database_with(&self, digits: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
+    fn expand_name(&self, digits: impl Fn(&str) -> Option<String>) -> Result<String, &str> {
         let mut parts = self.database.split('{');
         let mut name = parts.next().unwrap_or_default().to_owned();
         for part in parts {
@@ -253,7 +253,7 @@ impl Settings {
     }
 
     fn name_pattern(&self) -> String {
-        let shape = self.database_with(|_| Some(ANY_DIGIT.repeat(32)));
+        let shape = self.expand_name(|_| Some(ANY_DIGIT.repeat(32)));
         shape.unwrap_or_default()
     }
 

@@ -7,9 +7,9 @@
 //! INSERT INTO notes (id, list, author) VALUES (:id, :list, $sub);
 //! ```
 //!
-//! A node reads each source in the view with this same parser, so the rules also hold for a view that was written by hand.
+//! Nodes read the stored definitions with this parser too, so the rules also hold for a view that was written by hand.
 //!
-//! Trap: marks such as `-- require:` are comments, and SQL ignores a misspelt one. So a comment that resembles a mark is an error.
+//! Directives ("marks") such as `-- require:` are SQL comments, so a typo would silently drop a check. Near misses are errors.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use tidemark_protocol::sql::{TokenKind, first_token, only_reads};
 use crate::definition::{Definition, Source, Step};
 use crate::values::{TypedName, ValueType};
 
-/// The view that stores the statements, as `name` and `source`. Unlike a table, changing it needs the right `schema`.
+/// The view that stores the named statements. It is a view so that changing it needs the `schema` permission.
 pub const VIEW: &str = "tidemark_statements";
 
 const NAME_BYTES_MAX: usize = 64;
@@ -54,7 +54,7 @@ struct OpenDefinition {
     start: usize,
     end: usize,
     is_shared: bool,
-    /// The error word of a `-- require:` that applies to the next statement.
+    /// The error name of a `-- require:` that applies to the next statement.
     require: Option<String>,
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn check_name(text: &str) -> Result<(), String> {
     })
 }
 
-fn mistake(line: usize, reason: impl Into<String>) -> StatementsError {
+fn parse_error(line: usize, reason: impl Into<String>) -> StatementsError {
     StatementsError {
         line,
         reason: reason.into(),
@@ -138,18 +138,19 @@ impl<'t> Parser<'t> {
         let token = text
             .get(start..end)
             .filter(|it| kind != TokenKind::Unclosed && !it.contains('\0'));
-        let token = token
-            .ok_or_else(|| mistake(line, "a quote does not close, or the text has a zero byte"))?;
+        let token = token.ok_or_else(|| {
+            parse_error(line, "a quote does not close, or the text has a zero byte")
+        })?;
         if kind == TokenKind::Blank {
             if let Some((key, value)) = parse_mark(token, &text[..start], self.tokens.is_empty())
-                .map_err(|it| mistake(line, it))?
+                .map_err(|it| parse_error(line, it))?
             {
                 if key == "name" {
                     self.end_definition(text)?;
                 }
                 return self
                     .take_mark(&key, value, start)
-                    .map_err(|it| mistake(line, it));
+                    .map_err(|it| parse_error(line, it));
             }
             if !self.tokens.is_empty() {
                 self.tokens.push((
@@ -165,7 +166,7 @@ impl<'t> Parser<'t> {
         }
         let open = self.open.as_mut();
         let open = open.ok_or_else(|| {
-            mistake(
+            parse_error(
                 line,
                 "this SQL has no name: put a line such as `-- name: notes(list text)` above it",
             )
@@ -276,7 +277,7 @@ impl<'t> Parser<'t> {
         };
         let line = self.first_line;
         let (sql, sources) = number_parameters(&tokens, &open.definition.arguments)
-            .map_err(|it| mistake(line, it))?;
+            .map_err(|it| parse_error(line, it))?;
         let (only_reads, require) = (only_reads(&sql), open.require.take());
         open.definition.steps.push(Step {
             sql,
@@ -302,13 +303,16 @@ impl<'t> Parser<'t> {
         };
         let (name, line) = (&definition.name, definition.line);
         let Some((_, earlier)) = definition.steps.split_last().filter(|_| require.is_none()) else {
-            return Err(mistake(line, format!("'{name}' must end with a statement")));
+            return Err(parse_error(
+                line,
+                format!("'{name}' must end with a statement"),
+            ));
         };
         if let Some(step) = earlier
             .iter()
             .find(|it| it.only_reads && it.require.is_none())
         {
-            return Err(mistake(
+            return Err(parse_error(
                 step.line,
                 "the rows of this SELECT would be dropped: put `-- require: some_word` above it",
             ));
@@ -317,10 +321,10 @@ impl<'t> Parser<'t> {
             let reason = format!(
                 "'{name}' uses no claim such as $sub, so it is the same for every user. If you mean that, put `-- shared` below its name"
             );
-            return Err(mistake(line, reason));
+            return Err(parse_error(line, reason));
         }
         if definition.every.is_some() && !definition.is_read() {
-            return Err(mistake(
+            return Err(parse_error(
                 line,
                 format!("'{name}' is not a single SELECT, so `-- every:` does not apply"),
             ));
@@ -390,7 +394,7 @@ fn resembled_mark(comment: &str) -> Option<&'static str> {
             && (!is_inflected || has_colon || rest.contains(['_', '(']))
     };
     let signature = rest.split_once('(').filter(|it| it.1.ends_with(')'));
-    // Catch forms like "requirement: not_a_member". Ordinary prose would not continue with a single such word.
+    // Catch forms like "requirement: not_a_member". A single word with `_` or `-` is an error name, not prose.
     let is_longer_form = (first.starts_with("requir")
         || strsim::osa_distance(&first, "requirement") <= 1)
         && !rest.contains(' ')

@@ -12,7 +12,7 @@ use crate::jwt::{self, Key};
 
 /// The `kid` and the `iss` of test users' tokens.
 pub(crate) const KEY_ID: &str = "tidemark-dev";
-const LIFE_DEFAULT_SECONDS: u64 = 3600;
+const TTL_DEFAULT_SECONDS: u64 = 3600;
 
 #[derive(derive_more::Debug)]
 #[debug("TestUsers")]
@@ -46,7 +46,7 @@ impl App {
         })?;
         let life = claims
             .remove("expires_in")
-            .map_or(Some(LIFE_DEFAULT_SECONDS), |it| it.as_u64());
+            .map_or(Some(TTL_DEFAULT_SECONDS), |it| it.as_u64());
         let life = life
             .ok_or_else(|| Failure::bad_request("expires_in must be a whole number of seconds"))?;
         let now = now_ms / 1000;

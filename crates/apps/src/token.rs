@@ -53,7 +53,7 @@ struct Header {
 impl App {
     /// Verifies a token and returns its user. May wait for the issuer's keys to be fetched.
     pub async fn verify(self: &Arc<Self>, token: &str, now_ms: u64) -> Result<User, Failure> {
-        let malformed = || refused("is no signed JSON Web Token");
+        let malformed = || invalid_token("is no signed JSON Web Token");
         let token = Some(token)
             .filter(|text| text.len() <= TOKEN_BYTES_MAX)
             .and_then(Token::<Header>::parse)
@@ -70,13 +70,17 @@ impl App {
                     .await?,
                 false,
             ),
-            (_, None) => return Err(refused("is not a test user's, and the app has no issuer")),
+            (_, None) => {
+                return Err(invalid_token(
+                    "is not a test user's, and the app has no issuer",
+                ));
+            }
         };
         let payload = token.verify(&key, &header.alg);
-        let payload = payload.ok_or_else(|| refused("has a wrong signature"))?;
+        let payload = payload.ok_or_else(|| invalid_token("has a wrong signature"))?;
         let payload: Json = serde_json::from_slice(payload).map_err(|_| malformed())?;
         match is_test_user {
-            true if payload["aud"] != self.name => return Err(refused("is for another app")),
+            true if payload["aud"] != self.name => return Err(invalid_token("is for another app")),
             true => {}
             false => self.check_is_for_app(kind, &payload)?,
         }
@@ -87,28 +91,30 @@ impl App {
     /// Fails unless the issuer has made the token for this app.
     fn check_is_for_app(&self, kind: TokenType, payload: &Json) -> Result<(), Failure> {
         if self.settings.token_type.is_some_and(|it| it != kind) {
-            return Err(refused("is not of the type that the app requires (typ)"));
+            return Err(invalid_token(
+                "is not of the type that the app requires (typ)",
+            ));
         }
         if payload["iss"]
             .as_str()
             .is_none_or(|it| Some(it) != self.settings.issuer.as_deref())
         {
-            return Err(refused("is of another issuer (iss)"));
+            return Err(invalid_token("is of another issuer (iss)"));
         }
         for (name, wanted) in &self.settings.require {
             let given = claim(payload, name).map_or(&[][..], items);
             if !given.iter().any(|it| items(wanted).contains(it)) {
-                return Err(refused(&format!(
+                return Err(invalid_token(&format!(
                     "lacks the value of `{name}` that the app requires"
                 )));
             }
         }
         // Detect OpenID Connect logout tokens by their `events` claim, since they may have no special `typ`.
         if payload.get("events").is_some_and(Json::is_object) {
-            return Err(refused("is made for another purpose (events)"));
+            return Err(invalid_token("is made for another purpose (events)"));
         }
         match payload.get("cnf") {
-            Some(_) => Err(refused(
+            Some(_) => Err(invalid_token(
                 "is bound to a key of its holder (cnf), which nodes cannot check",
             )),
             None => Ok(()),
@@ -124,14 +130,16 @@ impl App {
         let subject = payload["sub"]
             .as_str()
             .filter(|it| (1..=SUBJECT_BYTES_MAX).contains(&it.len()));
-        let subject = subject
-            .ok_or_else(|| refused("needs a subject (sub) that is a text of up to 255 bytes"))?;
-        let until_ms = unix_ms(&payload["exp"]).ok_or_else(|| refused("needs an expiry (exp)"))?;
+        let subject = subject.ok_or_else(|| {
+            invalid_token("needs a subject (sub) that is a text of up to 255 bytes")
+        })?;
+        let until_ms =
+            unix_ms(&payload["exp"]).ok_or_else(|| invalid_token("needs an expiry (exp)"))?;
         if payload
             .get("nbf")
             .is_some_and(|it| unix_ms(it).is_none_or(|from_ms| from_ms > now_ms + LEEWAY_MS))
         {
-            return Err(refused("is not valid yet (nbf)"));
+            return Err(invalid_token("is not valid yet (nbf)"));
         }
         let mut claims = Claims::from([("sub".to_owned(), subject.into())]);
         let given = |name: &str| {
@@ -159,16 +167,20 @@ impl Header {
     /// Returns the token's type, or fails if no app takes such a token.
     fn check(&self) -> Result<TokenType, Failure> {
         if !ALGORITHMS.contains(&self.alg.as_str()) {
-            return Err(refused("must be signed with RS256, ES256 or EdDSA (alg)"));
+            return Err(invalid_token(
+                "must be signed with RS256, ES256 or EdDSA (alg)",
+            ));
         }
         if self.crit.is_some() {
-            return Err(refused("needs an extension that nodes do not know (crit)"));
+            return Err(invalid_token(
+                "needs an extension that nodes do not know (crit)",
+            ));
         }
         let kind = self.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
         match kind.strip_prefix("application/").unwrap_or(&kind) {
             "jwt" => Ok(TokenType::General),
             "at+jwt" => Ok(TokenType::Access),
-            _ => Err(refused("is made for another purpose (typ)")),
+            _ => Err(invalid_token("is made for another purpose (typ)")),
         }
     }
 }
@@ -177,7 +189,7 @@ impl User {
     /// Fails if the token has expired, its key was withdrawn, or its app's settings have changed.
     pub fn check(&self, now_ms: u64) -> Result<(), Failure> {
         if now_ms >= self.until_ms {
-            return Err(refused("has expired"));
+            return Err(invalid_token("has expired"));
         }
         if self.app.is_replaced.load(Ordering::Relaxed) {
             return Err(Failure::unavailable(
@@ -220,6 +232,6 @@ fn unix_ms(seconds: &Json) -> Option<u64> {
 }
 
 /// Builds an authentication failure. `reason` completes "The token …".
-pub(crate) fn refused(reason: &str) -> Failure {
+pub(crate) fn invalid_token(reason: &str) -> Failure {
     Failure::new(FailureKind::Unauthenticated, format!("The token {reason}"))
 }

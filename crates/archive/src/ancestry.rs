@@ -21,7 +21,10 @@ impl History {
     }
 
     /// Returns the recorded state that has this epoch and sequence number.
-    pub fn find_short(&self, short: ShortBookmark) -> Result<Option<Position>, ArchiveError> {
+    pub fn find_short_bookmark(
+        &self,
+        short: ShortBookmark,
+    ) -> Result<Option<Position>, ArchiveError> {
         let at = Position {
             epoch: short.epoch,
             seq: short.seq,

@@ -1,10 +1,10 @@
 //! A block holds consecutive transactions of one database, compressed together.
 //!
-//! Pages are sorted by number, then by age. A later version of a page is stored as its difference (XOR) to the version before.
-//! Unchanged parts are left out, so the compressor never processes them. A block can be read without any other block. Reading and
-//! writing both stream: they hold one page, and a few bytes for each other page.
+//! Pages are sorted by number, then by age. A later version of a page is stored as its difference (XOR) to the version before. A diff
+//! omits the unchanged parts of the page. A block can be read without any other block. Reading and writing both stream: they keep
+//! only one page and the page list in memory.
 //!
-//! A large block is compressed in several zstd frames, which its [`BlockIndex`] lists. The byte table is in
+//! A large block is compressed in several zstd frames, which its [`BlockIndex`] lists. The byte layout is in
 //! `docs/internals/formats/history.md`.
 
 mod index;
@@ -23,7 +23,7 @@ pub(crate) use self::lookup::BlockLookup;
 
 const MAGIC: [u8; 4] = *b"TMHC";
 /// The magic of the old block format, whose page diffs include the unchanged parts. It is read, but no longer written.
-const MAGIC_ALL_PARTS: [u8; 4] = *b"TMHB";
+const LEGACY_MAGIC: [u8; 4] = *b"TMHB";
 /// The size of a block's header.
 pub const HEADER_BYTES: usize = 72;
 /// A block has at most this many transactions.
@@ -147,7 +147,7 @@ pub fn write(
         let (page, index, place) = order[next];
         let (_, image) = transactions[index as usize].page(place);
         match before.replace((page, image)).filter(|(of, _)| *of == page) {
-            Some((_, older)) => packer.write_all(difference(image, older, &mut changed)),
+            Some((_, older)) => packer.write_all(encode_diff(image, older, &mut changed)),
             None => packer.write_all(image),
         }
     })
@@ -179,7 +179,7 @@ pub(crate) fn write_part(
                 continue;
             }
             if before.replace(page) == Some(page) {
-                packer.write_all(difference(image, &older, &mut changed))?;
+                packer.write_all(encode_diff(image, &older, &mut changed))?;
             } else {
                 packer.write_all(image)?;
             }
@@ -282,18 +282,18 @@ impl<W: Write> Write for CrcWriter<W> {
 }
 
 /// Pages are compared in parts of this size, one for each bit of a mask.
-const PART: usize = PAGE_SIZE / u32::BITS as usize;
+const DIFF_PART_BYTES: usize = PAGE_SIZE / u32::BITS as usize;
 
 /// Writes the difference between two versions of a page to `to`: the mask of the parts that differ, then the XOR of each.
-fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<u8>) -> &'t [u8] {
+fn encode_diff<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<u8>) -> &'t [u8] {
     let mut mask = 0_u32;
     to.clear();
     to.put_u32_le(mask);
     let parts = new
-        .as_chunks::<PART>()
+        .as_chunks::<DIFF_PART_BYTES>()
         .0
         .iter()
-        .zip(old.as_chunks::<PART>().0);
+        .zip(old.as_chunks::<DIFF_PART_BYTES>().0);
     for (bit, (new, old)) in parts.enumerate().filter(|(_, (new, old))| new != old) {
         mask |= 1 << bit;
         to.extend(new.iter().zip(old).map(|(new, old)| new ^ old));
@@ -305,11 +305,11 @@ fn difference<'t>(new: &[u8; PAGE_SIZE], old: &[u8; PAGE_SIZE], to: &'t mut Vec<
 /// Applies a diff to `image`, which gives the page's next version. `mask` has a bit for each part that is in the diff.
 fn apply_diff(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> io::Result<()> {
     let mut changed = [0; PAGE_SIZE];
-    let changed = &mut changed[..mask.count_ones() as usize * PART];
+    let changed = &mut changed[..mask.count_ones() as usize * DIFF_PART_BYTES];
     from.read_exact(changed)?;
-    let parts = image.chunks_exact_mut(PART).enumerate();
+    let parts = image.chunks_exact_mut(DIFF_PART_BYTES).enumerate();
     let named = parts.filter(|(bit, _)| mask >> bit & 1 == 1);
-    for ((_, part), changed) in named.zip(changed.chunks_exact(PART)) {
+    for ((_, part), changed) in named.zip(changed.chunks_exact(DIFF_PART_BYTES)) {
         part.iter_mut()
             .zip(changed)
             .for_each(|(byte, changed)| *byte ^= changed);
@@ -325,7 +325,7 @@ impl BlockHeader {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut to = Vec::with_capacity(HEADER_BYTES);
         to.put_slice(if self.has_all_parts {
-            &MAGIC_ALL_PARTS
+            &LEGACY_MAGIC
         } else {
             &MAGIC
         });
@@ -345,7 +345,7 @@ impl BlockHeader {
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, BlockError> {
         let (fields, mut crc) = bytes.split_at(HEADER_BYTES - 4);
         let (magic, mut from) = fields.split_at(MAGIC.len());
-        let has_all_parts = magic == MAGIC_ALL_PARTS;
+        let has_all_parts = magic == LEGACY_MAGIC;
         if (magic != MAGIC && !has_all_parts) || crc.get_u32_le() != crc32fast::hash(fields) {
             return Err(BlockError::Header);
         }
@@ -524,7 +524,7 @@ pub(crate) fn rebuild(
     let (mut last, mut count) = (points.next()?, 1);
     for next in points.take(TRANSACTIONS_MAX - 1) {
         let later_ms = next.clock_ms.checked_sub(last.clock_ms);
-        // The first transaction of a moved database may lead into a later epoch than that of `base`.
+        // Compare with the previous point, not with `base`: after a database move, `base` may have an earlier epoch.
         let follows =
             next.position.epoch == last.position.epoch && next.position.seq > last.position.seq;
         if !follows || later_ms.is_none_or(|later_ms| later_ms > BLOCK_MS_MAX) {

@@ -1,6 +1,6 @@
-//! Reads the transactions that follow a state, oldest first.
+//! Reads the archived transactions that follow a given state, oldest first.
 //!
-//! A history has each transaction with all its pages, or a gap. Neither a merge nor retention combines transactions.
+//! Transactions are never combined in the archive: each is either stored with all its pages, or missing.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use crate::error::{at, damaged};
 use crate::segment::LocatedBlock;
 use crate::{ArchiveError, History, Point};
 
-/// Consecutive blocks in a file. They stay readable if retention removes the file.
+/// Reads consecutive blocks of a file. It keeps the file open, so it still works if retention deletes the file.
 #[derive(Debug)]
 pub struct BlockReader {
     path: DiskPath,

@@ -1,10 +1,11 @@
 //! Detects whether a wrong clock makes the lookup of a state by time unreliable.
 //!
-//! A cell records the [`ClockStep`]s that it detects. Leaders before 0.4.0 recorded none, but a history's timestamps never decrease.
-//! So after a clock was set back, they *stand still* at a future value until the clock has caught up.
+//! A cell records each clock jump that it detects as a [`ClockStep`]. Leaders before 0.4.0 did not, so jumps are also inferred from
+//! the commit timestamps:
 //!
-//! The clock may have jumped ahead before it was set back, which looks like a pause between two transactions. A pause counts as that
-//! jump if it is longer than the time from its end to the standstill.
+//! - Timestamps never decrease. After a backward jump, they are stuck at one value until the clock catches up.
+//! - An earlier forward jump looks like a pause in writes. A pause is suspect if it is longer than the time from its end to the stuck
+//!   value.
 
 use tidemark_protocol::clock::{ClockStep, TOLERANCE_MS};
 
@@ -12,9 +13,9 @@ use crate::error::ArchiveError;
 use crate::history::History;
 
 /// Timestamps count as stuck if this many blocks end with the same timestamp. Two may do so by chance.
-const STILL_BLOCKS: usize = 3;
+const STUCK_BLOCKS_MIN: usize = 3;
 /// A clock is assumed to have been wrong for at most this long before or after the timestamps got stuck.
-const WRONG_FOR_MAX_MS: u64 = 24 * 3_600_000;
+const CLOCK_FAULT_MS_MAX: u64 = 24 * 3_600_000;
 
 /// The recorded times of a database's transactions.
 #[derive(derive_more::Debug)]
@@ -58,19 +59,19 @@ impl<F> RecordedTimes<F> {
         }
         let still = ends
             .chunk_by(u64::eq)
-            .filter(|same| same.len() >= STILL_BLOCKS);
+            .filter(|same| same.len() >= STUCK_BLOCKS_MIN);
         let is_on_record = |ms: &u64| {
             steps
                 .iter()
                 .any(|it| it.to_ms < it.from_ms && (it.since_ms..=it.from_ms).contains(ms))
         };
-        for still_ms in still.map(|same| same[0]).filter(|ms| !is_on_record(ms)) {
-            let is_doubtful = match time_ms < still_ms {
-                true => self.jump_before(still_ms)? <= time_ms,
-                // If the clock was wrong after it was set back, transactions stamped `still_ms` may be as late as the next timestamp.
+        for stuck_ms in still.map(|same| same[0]).filter(|ms| !is_on_record(ms)) {
+            let is_doubtful = match time_ms < stuck_ms {
+                true => self.jump_before(stuck_ms)? <= time_ms,
+                // If the clock was wrong after it was set back, transactions stamped `stuck_ms` may be as late as the next timestamp.
                 false => {
-                    time_ms - still_ms < WRONG_FOR_MAX_MS
-                        && self.first_after(still_ms)?.is_none_or(|ms| time_ms < ms)
+                    time_ms - stuck_ms < CLOCK_FAULT_MS_MAX
+                        && self.first_after(stuck_ms)?.is_none_or(|ms| time_ms < ms)
                 }
             };
             if is_doubtful {
@@ -91,12 +92,12 @@ impl<F> RecordedTimes<F> {
     }
 
     /// Returns the timestamp before the earliest pause in writes that may really be a forward clock jump.
-    fn jump_before<E>(&self, still_ms: u64) -> Result<u64, E>
+    fn jump_before<E>(&self, stuck_ms: u64) -> Result<u64, E>
     where
         F: Fn(usize) -> Result<Vec<u64>, E>,
     {
         let may_be_jump = |from_ms: u64, to_ms: u64| {
-            still_ms.saturating_sub(to_ms) <= to_ms.saturating_sub(from_ms).min(WRONG_FOR_MAX_MS)
+            stuck_ms.saturating_sub(to_ms) <= to_ms.saturating_sub(from_ms).min(CLOCK_FAULT_MS_MAX)
         };
         let mut before_ms = self.first_ms;
         for (index, end_ms) in self.block_ends_ms.iter().enumerate() {
@@ -110,7 +111,7 @@ impl<F> RecordedTimes<F> {
             }
             before_ms = *end_ms;
         }
-        Ok(still_ms)
+        Ok(stuck_ms)
     }
 }
 

@@ -1,9 +1,9 @@
-//! Lists the last position of each history.
+//! The `ends` file, which lists the last position of each database's history so that data loss can be detected.
 //!
-//! A history that has lost its last block looks like the history of an idle database. One that has lost its folder looks like the
-//! history of an empty database. This list lies outside the folders, and so reveals both.
+//! Without the file, a history that lost its last block would look like that of an idle database, and a history that lost its folder
+//! would look like that of an empty database. The file is therefore stored outside the history folders.
 //!
-//! It is stored as a sequence of records. The first lists every database, and each later one those that have changed.
+//! The file is a sequence of records. The first lists every database, and each later record lists the databases that changed.
 
 use std::collections::BTreeMap;
 
@@ -85,15 +85,15 @@ impl Ends {
     }
 
     fn decode(records: &mut &[u8]) -> Result<Self, &'static str> {
-        const CUT: &str = "it ends within a record";
-        let header = records.get(..HEADER_BYTES).ok_or(CUT)?;
+        const TRUNCATED: &str = "it ends within a record";
+        let header = records.get(..HEADER_BYTES).ok_or(TRUNCATED)?;
         let mut header = header
             .strip_prefix(MAGIC)
             .ok_or("a record has an unknown magic or version")?;
         let (flags, complete_ms) = (header.get_u16_le(), header.get_u64_le());
         let length = HEADER_BYTES + header.get_u32_le() as usize * ENTRY_BYTES;
-        let (record, mut rest) = records.split_at_checked(length).ok_or(CUT)?;
-        if rest.try_get_u32_le().map_err(|_| CUT)? != crc32fast::hash(record) {
+        let (record, mut rest) = records.split_at_checked(length).ok_or(TRUNCATED)?;
+        if rest.try_get_u32_le().map_err(|_| TRUNCATED)? != crc32fast::hash(record) {
             return Err("the CRC of a record does not fit");
         }
         *records = rest;

@@ -1,4 +1,4 @@
-//! Why a past state cannot be stored or rebuilt.
+//! The error type of the archive.
 
 use std::io;
 

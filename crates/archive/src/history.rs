@@ -45,7 +45,7 @@ pub struct Stretch {
 pub enum TimeLookup {
     /// The database was at this position.
     At(Position),
-    /// The time is not before this state, the last in the history. It is the right state unless later commits are missing.
+    /// The time is at or after the history's newest state, given here. This is correct unless the history lacks later commits.
     Last(Position),
     /// The time is before the start of the history.
     Before,
@@ -319,7 +319,7 @@ pub(crate) fn is_empty(position: &Position) -> bool {
     position.seq == Seq::ZERO
 }
 
-/// Whether `last` is the last known state of a lost cell: a recovered cell began at `next`, with that state or an older one.
+/// Whether a disaster recovery lies between the two states: `next` starts a later epoch from `last` or from an older state.
 fn ends_epoch(last: &Position, next: &Position) -> bool {
     // The empty database enters an epoch with the sequence number 1.
     let is_same = (last.seq.max(Seq(1)), last.checksum) == (next.seq, next.checksum);

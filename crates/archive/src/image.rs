@@ -29,7 +29,7 @@ const FRAME_PAGES: u32 = 64;
 /// The size limit of a compressed frame. Even incompressible pages stay below it.
 const FRAME_BYTES_MAX: usize = 2 * FRAME_PAGES as usize * PAGE_SIZE;
 const LEVEL: i32 = 3;
-/// The file is synced after this many bytes, so other syncs on the same disk never wait for more.
+/// An image is synced after every this many bytes, because one large fsync would stall other syncs on the same disk.
 const SYNC_EVERY_BYTES: usize = 2 << 20;
 
 /// The header of an image.
@@ -116,7 +116,7 @@ fn write_temp<E: From<ArchiveError>>(
             file.write_all(&packed).map_err(&failed)?;
             frame.clear();
             offset += (2 * size_of::<u32>() + packed.len()) as u64;
-            if number % index::STEP_PAGES == 0 && number < header.pages {
+            if number % index::PAGES_PER_ENTRY == 0 && number < header.pages {
                 offsets.push(offset);
             }
             unsynced += packed.len();
@@ -143,7 +143,7 @@ fn write_temp<E: From<ArchiveError>>(
 pub struct Image {
     path: DiskPath,
     header: ImageHeader,
-    /// The page that comes next.
+    /// The number of the next page to read.
     next: u32,
     from: DiskFile,
 }
@@ -218,13 +218,13 @@ impl Image {
         while let Some(next) = wanted.range(PageNo(self.next)..).next()
             && next.0 <= self.header.pages
         {
-            let steps = (next.0 - 1) / index::STEP_PAGES;
-            if steps * index::STEP_PAGES >= self.next
+            let steps = (next.0 - 1) / index::PAGES_PER_ENTRY;
+            if steps * index::PAGES_PER_ENTRY >= self.next
                 && let Some(offset) = offsets.get(steps as usize - 1)
             {
                 let sought = self.from.seek(SeekFrom::Start(*offset));
                 sought.map_err(at("read", &self.path))?;
-                self.next = steps * index::STEP_PAGES + 1;
+                self.next = steps * index::PAGES_PER_ENTRY + 1;
             }
             if next.0 - self.next >= FRAME_PAGES {
                 self.skip_frame()?;

@@ -1,8 +1,7 @@
-//! Lists the files of a history, and records which of them existed at its last restore test.
+//! The inventory (the file `proved`) lists the files that a history had at its last restore test, so that a lost file is detected.
 //!
-//! A history that has lost a file looks like one that was paused. So the inventory file `proved` has a line for each file that states
-//! depend on: its name, its valid length, and the time of the newest state that needs it. Files are synced before they are listed,
-//! and taken off the list before they are removed.
+//! Without it, a lost file would look like a period in which archiving was paused. Each line has a file's name, its valid length, and
+//! the time of the newest state that needs it. A file is synced before it is listed, and unlisted before it is deleted.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -28,7 +27,7 @@ struct Item {
     needed_ms: u64,
 }
 
-type Items = HashMap<String, Item>;
+type Inventory = HashMap<String, Item>;
 
 /// A file of a history, and the states that it covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,7 +77,7 @@ impl History {
     }
 
     /// Fails unless this history has each of `files` with at least the given length. Used to check a backup against its original.
-    pub fn check_has(&self, files: &[(String, u64)]) -> Result<(), ArchiveError> {
+    pub fn check_has_files(&self, files: &[(String, u64)]) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let here: HashMap<_, _> = self.files()?.into_iter().collect();
         for (name, bytes) in files {
@@ -94,7 +93,7 @@ impl History {
     /// Records that all files passed a restore test. From now on [`History::check_files`] detects if one is lost or truncated.
     pub fn mark_tested(&self) -> Result<(), ArchiveError> {
         let known = read(self.directory())?;
-        let mut items = Items::new();
+        let mut items = Inventory::new();
         for stretch in self.stretches() {
             if stretch.restorable.is_none() {
                 continue;
@@ -131,7 +130,7 @@ impl History {
         write(self.directory(), &items)
     }
 
-    /// Fails if a file that states since `horizon_ms` need was lost or truncated after the last restore test.
+    /// Fails if a file was lost or truncated since the last restore test. Ignores files only needed before `horizon_ms`.
     pub fn check_files(&self, horizon_ms: u64) -> Result<(), ArchiveError> {
         self.check_headers()?;
         let segments = self.segments.iter();
@@ -187,10 +186,10 @@ fn length(path: &DiskPath) -> Result<u64, ArchiveError> {
     Ok(size.unwrap_or(0))
 }
 
-fn read(directory: &DiskPath) -> Result<Items, ArchiveError> {
+fn read(directory: &DiskPath) -> Result<Inventory, ArchiveError> {
     let path = directory.join(INVENTORY);
     let text = match path.read_to_string() {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Items::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Inventory::new()),
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             return Err(damaged(&path, "it is no text"));
         }
@@ -210,7 +209,7 @@ fn read(directory: &DiskPath) -> Result<Items, ArchiveError> {
 }
 
 /// Replaces the inventory file durably.
-fn write(directory: &DiskPath, items: &Items) -> Result<(), ArchiveError> {
+fn write(directory: &DiskPath, items: &Inventory) -> Result<(), ArchiveError> {
     let mut lines: Vec<_> = items.iter().collect();
     lines.sort_unstable_by_key(|(name, _)| *name);
     let mut text = String::new();

@@ -2,7 +2,7 @@
 //!
 //! Each database has a folder of its own ([`History`]) with
 //!
-//! * images, which hold all pages of one state ([`image`]). A branch has a [`Link`] in place of its first one;
+//! * images, which hold all pages of one state ([`image`]). A branch has a [`Link`] to its parent's history in place of its first image;
 //! * segments, which hold the following transactions in compressed blocks ([`segment`], [`block`]).
 //!
 //! Any state between an image and the end of the transactions that follow it can be rebuilt ([`State`]). Its pages must match the
@@ -12,7 +12,7 @@
 //! history's gaps from other histories of the same database. [`Ends`] lists how far each history goes.
 //!
 //! Written bytes never change: segments only grow, and images are installed atomically. Only [`History::prune_before`] removes files,
-//! after an image of the state that they led to was written, synced and read back.
+//! and only after it has written, synced and verified an image that replaces them.
 //!
 //! The crate does not depend on the engine. Its callers supply the hash of a page ([`PageFormat`]).
 

@@ -1,8 +1,8 @@
-//! A link stands in for the first image of a branch. It names a state in the parent's history, the *origin*.
+//! A link is a small file that a branch has instead of a first image. It points to the *origin*: the parent database's state at which
+//! the branch was created.
 //!
-//! The parent's folder lies beside the branch's, and may itself begin with a link. The owner of the folders must keep the origin
-//! until [`Link::detach`] has replaced the link by an image. That image is synced and read back before the link is removed. A crash
-//! may leave both, and then the image takes precedence.
+//! The parent's history is in a sibling folder, and may itself begin with a link. The caller must not prune the origin until
+//! [`Link::detach`] has replaced the link with a synced and verified image. If a crash leaves both files, the image is used.
 
 use std::io::ErrorKind;
 
@@ -28,7 +28,7 @@ const BYTES: usize = 68;
 /// [`Link::ANCESTORS_MAX`].
 const CHAIN_MAX: usize = 64;
 
-/// The first state of a branch, as a state of its parent.
+/// A pointer from a branch's history to the parent database's state at which the branch was created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Link {
     /// The branch.
@@ -42,7 +42,7 @@ pub struct Link {
 impl Link {
     /// The name of the file. Every branch begins at the position 1.1.
     pub const FILE: &str = "00000001-0000000000000001.origin";
-    /// A history depends on at most this many others.
+    /// The maximum length of a chain of links from a branch to its ancestors.
     pub const ANCESTORS_MAX: usize = 8;
 
     /// Encodes the file.
@@ -140,8 +140,8 @@ impl Link {
     }
 }
 
-/// Passes the pages of an image or a link to `put`, and returns how many the state has. A later version of a page replaces
-/// an earlier one, and pages beyond that number do not count.
+/// Passes the pages of an image or a link to `put`, and returns the state's page count. A page may be passed repeatedly: the caller
+/// must keep its last version, and ignore pages beyond the page count.
 pub fn read_state(
     path: &DiskPath,
     pages: PageFormat,

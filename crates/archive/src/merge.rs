@@ -1,11 +1,11 @@
 //! Fills the gaps of a history from other histories of the same database.
 //!
 //! Voters keep the same transactions, but cut them into blocks and segments at different places. So a merge copies exactly the
-//! transactions that lie in a [`MissingRange`], and compresses a block again if the range ends inside it. Where a source overlaps the
-//! history, it must have the state at the edge of the range, checksum included. Otherwise the two have diverged.
+//! transactions that lie in a [`MissingRange`], and splits a block if the range ends inside it. A source is skipped if it has
+//! diverged, meaning that it has a different state at either end of the range.
 //!
 //! The new files are written to a staging folder and synced. Then they are renamed into the history: images first, then segments from
-//! the newest to the oldest. A crash leaves a valid history with smaller gaps. A source is only read.
+//! the newest to the oldest. A crash leaves a valid history with smaller gaps. Sources are never modified.
 
 use std::collections::HashSet;
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -23,7 +23,7 @@ use crate::restore_test::Target;
 use crate::segment::{self, LocatedBlock, Segment, Start};
 use crate::{PageFormat, block};
 
-/// Files that are ready to become part of a history.
+/// A merge in progress: files copied from other histories, staged until they are installed.
 #[derive(Debug)]
 pub struct Merge {
     /// The merged history. Its new files are still in `staging`.
@@ -72,7 +72,7 @@ impl Merge {
             } else if first == last {
                 // Keep the empty segment: it records since when the database was idle.
                 let (path, _) = self.create(&run[0].start)?;
-                self.take_segment(&path)?;
+                self.insert_segment(&path)?;
             } else {
                 for segment in run {
                     self.add_blocks(segment, missing)?;
@@ -99,7 +99,7 @@ impl Merge {
                 Err(error) => {
                     self.skipped.push((header.last, error));
                     if let Some((path, _)) = open.take() {
-                        self.take_segment(&path)?;
+                        self.insert_segment(&path)?;
                     }
                     continue;
                 }
@@ -126,7 +126,7 @@ impl Merge {
                 end.map_err(at("write", path))?;
             }
         }
-        open.map_or(Ok(()), |(path, _)| self.take_segment(&path))
+        open.map_or(Ok(()), |(path, _)| self.insert_segment(&path))
     }
 
     fn create(&self, start: &Start) -> Result<(DiskPath, DiskFile), ArchiveError> {
@@ -138,7 +138,7 @@ impl Merge {
     }
 
     /// Adds a staged segment to the history. An existing segment that begins at the same state is empty, and is replaced.
-    fn take_segment(&mut self, path: &DiskPath) -> Result<(), ArchiveError> {
+    fn insert_segment(&mut self, path: &DiskPath) -> Result<(), ArchiveError> {
         let new = Segment::open(path)?;
         let segments = &mut self.history.segments;
         match segments.binary_search_by(|old| old.start.base.age(&new.start.base)) {

@@ -147,7 +147,7 @@ fn read_block(
 ) -> Result<Option<(Position, u32)>, ArchiveError> {
     let segment = &history.segments[segment];
     let mut block = segment.read(&segment.blocks[block])?;
-    // Transactions after `to` are skipped. Those before the image do no harm: a later version of their pages follows.
+    // Skip transactions after `to`. Replaying those older than the image is harmless: only a page's newest version is written.
     let points = block.points();
     let count = points.partition_point(|point| to.reached(&point.position));
     let Some(last) = count.checked_sub(1).map(|last| points[last]) else {

@@ -1,8 +1,7 @@
-//! Tests a history by rebuilding its states, without writing them.
+//! Tests that a history can be restored, by rebuilding states and verifying their checksums. Nothing is written to disk.
 //!
-//! Every replay begins with an image. So [`History::targets`] has each image with the transactions up to the next one. That
-//! reads every byte on which a state depends, and the result must have the checksum of its position. The newest state is one
-//! of these targets, and the replays pass through the oldest. [`History::random_target`] picks a state in between.
+//! [`History::targets`] plans one replay from each image to the next image, or to the last state that follows it. Together these
+//! replays read every byte that a restore could need. [`History::random_target`] also picks a state in the middle of a replay.
 
 use std::sync::Arc;
 
@@ -55,7 +54,7 @@ impl History {
 
     /// Returns the targets that cover all states since `horizon_ms`. The newest state is always the first of them.
     pub fn targets(&self, horizon_ms: u64) -> Vec<Target> {
-        let mut targets = self.image_to_image();
+        let mut targets = self.targets_per_image();
         targets.reverse();
         let mut is_first = true;
         targets.retain(|target| std::mem::take(&mut is_first) || target.clock_ms >= horizon_ms);
@@ -63,7 +62,7 @@ impl History {
     }
 
     /// Returns a target for each image, oldest first: the state of the next image, or the last state before a gap or the end.
-    fn image_to_image(&self) -> Vec<Target> {
+    fn targets_per_image(&self) -> Vec<Target> {
         let mut targets = Vec::new();
         for range in self.ranges() {
             let stretch = self.stretch(&self.segments[range.clone()]);

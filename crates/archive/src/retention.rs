@@ -1,7 +1,7 @@
 //! Removes the files that only expired states need.
 //!
-//! The order makes this safe. The new first state is rebuilt, which checks its checksum. It is written as an image, synced, and read
-//! back. Only then are the files before it removed. An error or a crash can only leave extra files.
+//! First, the oldest state to keep is rebuilt and its checksum verified. It is written as an image, synced, and read back. Only then
+//! are the files before it removed. An error or a crash can only leave extra files.
 
 use tidemark_host::DiskPath;
 use tidemark_protocol::Position;
@@ -16,7 +16,7 @@ use crate::{PageFormat, inventory, segment};
 /// A new image is written once the expired segments have a quarter of the old image's size.
 const REWRITE_DIVISOR: u64 = 4;
 /// An image of up to this many bytes is always replaced.
-const SMALL_BYTES: u64 = 16 << 20;
+const SMALL_IMAGE_BYTES: u64 = 16 << 20;
 
 impl History {
     /// Whether [`History::prune_before`] may find something to remove in this folder. It reads only one header.
@@ -25,7 +25,7 @@ impl History {
         let second = segments.get(1).map(segment::start_of);
         match second.transpose() {
             Ok(second) => Ok(second.is_some_and(|start| start.clock_ms <= horizon_ms)),
-            // The second segment's header did not reach the disk before a crash. Later segments may still have expired.
+            // A crash tore the second segment's header, so its time is unknown. If later segments exist, pruning may be due.
             Err(ArchiveError::Damaged { .. }) => Ok(segments.len() > 2),
             Err(error) => Err(error),
         }
@@ -60,7 +60,7 @@ impl History {
         let mut image = image.filter(|(_, image)| begin.reached(&image.position));
         let image_bytes = image.next().and_then(|(path, _)| path.size().ok());
         if image_bytes
-            .is_some_and(|bytes| bytes > SMALL_BYTES && old_bytes < bytes / REWRITE_DIVISOR)
+            .is_some_and(|bytes| bytes > SMALL_IMAGE_BYTES && old_bytes < bytes / REWRITE_DIVISOR)
         {
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! Everything that can still be read of a history, and what is known to be missing from it.
+//! Finds the readable parts of a damaged history, and reports what is missing.
 //!
 //! [`History`](crate::History) stops at the first invalid block. This module reads past it, and distinguishes a torn write from corruption:
 //!
@@ -8,7 +8,7 @@
 //! | a block's header is damaged | the header is rebuilt from the body; the checksum of the state verifies it later |
 //! | a segment's header is damaged | its blocks are read anyway |
 //! | a body is damaged, or bytes or files are missing in the middle | later headers and file names show how far the history went |
-//! | anything else at the end, or less than the file `proved` lists | the end is damaged, and it is unknown how far the history went |
+//! | anything else at the end, or a file shorter than at the last restore test | the end is damaged, and it is unknown how far the history went |
 
 use std::io;
 use std::ops::Range;
@@ -27,9 +27,9 @@ const HEADER_BYTES: u64 = block::HEADER_BYTES as u64;
 /// This many bytes are searched at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// This many zeros in a row indicate a sector that never reached the disk. Compressed data has no such run.
-const ZEROS_WITHIN: usize = 256;
+const TORN_ZERO_RUN: usize = 256;
 /// This many zeros at the end of a block indicate a torn write. Compressed data does not end that way.
-const ZEROS_AT_THE_END: usize = 8;
+const TORN_TRAILING_ZEROS: usize = 8;
 
 /// What is left of the history of one database.
 #[derive(Debug, Default)]
@@ -267,7 +267,7 @@ impl SalvagedBlock {
 }
 
 /// Reads at most [`CHUNK_BYTES`] from the beginning of `range`.
-fn chunk(file: &DiskFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
+fn read_chunk(file: &DiskFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
     let length = (range.end - range.start).min(CHUNK_BYTES);
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, range.start)?;
@@ -277,7 +277,7 @@ fn chunk(file: &DiskFile, range: &Range<u64>) -> io::Result<Vec<u8>> {
 /// The offset of the first valid block header within `range`.
 fn find_header(file: &DiskFile, mut range: Range<u64>) -> io::Result<Option<u64>> {
     while range.start + HEADER_BYTES <= range.end {
-        let bytes = chunk(file, &range)?;
+        let bytes = read_chunk(file, &range)?;
         let is_header = |bytes: &[u8]| {
             let bytes = bytes.try_into();
             bytes.is_ok_and(|bytes| BlockHeader::decode(bytes).is_ok())
@@ -294,14 +294,14 @@ fn find_header(file: &DiskFile, mut range: Range<u64>) -> io::Result<Option<u64>
 fn has_unwritten_part(file: &DiskFile, mut body: Range<u64>) -> io::Result<bool> {
     let mut zeros = 0;
     while !body.is_empty() {
-        let bytes = chunk(file, &body)?;
+        let bytes = read_chunk(file, &body)?;
         body.start += bytes.len() as u64;
         for byte in bytes {
             zeros = if byte == 0 { zeros + 1 } else { 0 };
-            if zeros >= ZEROS_WITHIN {
+            if zeros >= TORN_ZERO_RUN {
                 return Ok(true);
             }
         }
     }
-    Ok(zeros >= ZEROS_AT_THE_END)
+    Ok(zeros >= TORN_TRAILING_ZEROS)
 }

@@ -1,6 +1,6 @@
-//! Reads `sqlite_schema` from single pages, because SQLite would need the whole state rebuilt.
+//! Parses `sqlite_schema` directly from b-tree pages. Querying it through SQLite would require rebuilding the whole database.
 //!
-//! The result only labels transactions for people. No state is built from it.
+//! The result is only used to show users which transactions changed the schema. Restores do not depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

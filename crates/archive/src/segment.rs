@@ -1,10 +1,9 @@
-//! A segment is a file of consecutive blocks.
+//! A segment is an append-only file of consecutive blocks of transactions.
 //!
-//! A segment only grows. Bytes that a crash leaves after its last whole block stay there and are never read. The next block
-//! goes into a new file, which begins where the whole blocks end.
+//! If a crash leaves a torn block at the end, those bytes are ignored, and appending continues in a new segment.
 //!
-//! The user of an [`Appender`] syncs the files, by the paths that it returns. After a loss of power, unsynced bytes may be gone from
-//! any offset on, or zeros in some sectors. A block may then have a valid header and a damaged body.
+//! An [`Appender`] does not sync: its caller must. After a power loss, unsynced data may be truncated or have zeroed sectors, so a
+//! block can have a valid header and a corrupt body.
 
 use std::io::{BufReader, Read, Seek, SeekFrom};
 
@@ -156,8 +155,8 @@ impl Segment {
         }
     }
 
-    /// Drops the blocks from `next` on, where the following segment begins, if the first of them is corrupt. A power loss tore them,
-    /// and the following segment repeats their transactions.
+    /// Drops a torn tail that the following segment has replaced. `next` is that segment's first state. If the block that starts at
+    /// `next` is corrupt, it and all later blocks are dropped.
     pub(crate) fn end_at(&mut self, next: &Position) {
         let index = self
             .blocks

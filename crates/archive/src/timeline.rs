@@ -47,7 +47,7 @@ impl History {
                 .iter()
                 .flat_map(|segment| segment.blocks.iter().map(move |block| (segment, block)));
             for (segment, block) in blocks.rev().filter(|(_, it)| is_early(&it.header.base)) {
-                for (mut commit, root) in commits(segment, block)?.into_iter().rev() {
+                for (mut commit, root) in read_commits(segment, block)?.into_iter().rev() {
                     if !is_early(&commit.base) || !commit.base.reached(&first) {
                         continue;
                     }
@@ -71,7 +71,7 @@ struct RootWrite {
 }
 
 /// Reads the transactions of a block, oldest first, without their schemas.
-fn commits(
+fn read_commits(
     segment: &Segment,
     located: &LocatedBlock,
 ) -> Result<Vec<(Commit, Option<RootWrite>)>, ArchiveError> {
@@ -133,7 +133,7 @@ impl Walk<'_> {
 
     fn schema(&mut self, at: Position) -> Result<Schema, ArchiveError> {
         loop {
-            let schema = Schema::read(&self.known).ok_or_else(|| self.unreadable(at))?;
+            let schema = Schema::read(&self.known).ok_or_else(|| self.schema_error(at))?;
             if schema.missing.is_empty() {
                 return Ok(schema);
             }
@@ -147,10 +147,10 @@ impl Walk<'_> {
         let found = self.history.read_pages(at, wanted, self.format)?;
         (found.len() == count)
             .then_some(found)
-            .ok_or_else(|| self.unreadable(at))
+            .ok_or_else(|| self.schema_error(at))
     }
 
-    fn unreadable(&self, at: Position) -> ArchiveError {
+    fn schema_error(&self, at: Position) -> ArchiveError {
         let reason = format!("the schema at position {at} cannot be read");
         damaged(self.history.directory(), reason)
     }

@@ -1,22 +1,19 @@
-//! The table `answers`: the first answers to operations on whole databases, by request id.
+//! The table `answers`, which deduplicates retries of operations on whole databases, such as create and delete.
 //!
-//! An operation adds its row in the catalogue's transaction that carries it out. The request id is the table's key, so a
-//! second try cannot commit. The row of a deletion also has the ids of the database's last writes. If they
-//! are many, further rows have the older ones.
+//! An operation stores its outcome here in the catalogue transaction that performs it. The request id is a unique key, so a retry
+//! cannot commit again. A deletion also stores the request ids of the database's last writes, in several rows if needed, so that
+//! their retries do not run on a new database of the same name.
 //!
-//! A full disk or a message may have no room for all of these ids. A row that has lost its ids is flagged. Until the retry window
-//! ends, a database of that name then cannot distinguish a retry from a new write, and refuses both.
+//! If the disk or a message has no space for these write ids, they are dropped and the row is flagged. Until the retry window ends, a
+//! database of that name then cannot distinguish a retry from a new write, and refuses both.
 //!
-//! The rows belong to a name, and go wherever a retry can go:
+//! A retry goes to the cell that now owns the database name, so the rows follow the name:
 //!
-//! - A move takes them to the target, in the transaction that opens the database there.
-//! - A cell sends them to the home cell with each notice. The registry has the same table, and answers if no cell has the name.
-//! - The home grants a name together with its rows.
+//! - A move copies them to the target cell, in the transaction that opens the database there.
+//! - A cell sends them with each update of the registry, the home cell's list of all names, which answers for unowned names.
+//! - When the home cell grants a name to a cell, it sends the name's rows along.
 //!
-//! So the cell that owns a name has all its rows, also those of earlier databases.
-//!
-//! The deletion of the copy that a move left at its source has a row too, under a hidden name. It counts only if the target is lost,
-//! which makes that deletion a real one.
+//! Deleting the copy that a move left at its source also adds a row. That row stays hidden unless the target cell is lost.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::env::Random;
@@ -29,8 +26,8 @@ use crate::sql::{integer, json, pack_requests, statement, text, unpack_requests}
 use crate::tables::{Tables, malformed};
 
 /// For how long a retry must be recognized.
-const RETRY_MS: u64 = 15 * 60 * 1000;
-/// How long a row is kept. The margin over `RETRY_MS` allows for clock skew.
+const RETRY_WINDOW_MS: u64 = 15 * 60 * 1000;
+/// How long a row is kept. The margin over `RETRY_WINDOW_MS` allows for clock skew.
 pub const KEPT_MS: u64 = 3600 * 1000;
 /// The most request ids of writes in one row. They must fit into one SQLite value.
 pub const WRITES_MAX: usize = 100_000;
@@ -38,10 +35,10 @@ pub const WRITES_MAX: usize = 100_000;
 const ROWS_MAX: usize = 1000;
 /// The most bytes that are read for one message to or from the home.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// The most bytes read for one name where `MESSAGE_BYTES_MAX` does not apply. Enough for a whole request table.
+/// The most bytes read for one name where `MESSAGE_BYTES_MAX` does not apply. Fits all of a database's recent write ids.
 pub const NAME_BYTES_MAX: usize = 20 << 20;
 /// An SQL expression for the approximate size of a row.
-const BYTES: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
+const ROW_SIZE_SQL: &str = "200 + length(outcome) + coalesce(length(writes), 0)";
 
 const SCHEMA: &str = "\
 CREATE TABLE IF NOT EXISTS answers(
@@ -54,7 +51,7 @@ CREATE TABLE IF NOT EXISTS answers(
 ) STRICT;
 CREATE INDEX IF NOT EXISTS answers_by_name ON answers(name, at_ms);
 CREATE INDEX IF NOT EXISTS answers_by_time ON answers(at_ms);";
-/// Deletes expired rows except the newest, in case the clock has jumped. Only a few keep a long list of writes.
+/// Deletes expired rows, but keeps the newest 1,000 of them in case the clock has jumped ahead.
 const EXPIRE: &str = "DELETE FROM answers WHERE rowid IN \
     (SELECT rowid FROM answers WHERE at_ms < ? ORDER BY at_ms DESC LIMIT 1000 OFFSET 1000)";
 const EXPIRE_WRITES: &str = "UPDATE answers SET writes = NULL WHERE rowid IN \
@@ -90,7 +87,7 @@ pub struct LastWrites {
 pub struct EarlierWrites {
     /// In ascending order.
     pub ids: Vec<RequestId>,
-    /// Until this time, a retry may arrive whose id was dropped from `ids` for lack of space.
+    /// If `ids` was truncated for lack of space, the time until which a retry of a dropped write may still arrive.
     pub cut_until_ms: u64,
 }
 
@@ -202,7 +199,7 @@ fn hidden_prefix(local: LocalId) -> String {
     format!("!given/{local}/")
 }
 
-/// Returns the statements that make the last writes to a moved-away copy count as those of a deleted database.
+/// Returns the statements that unhide the deletion rows of a moved-away copy, so that lookups by name find them.
 pub(crate) fn reveal(local: LocalId) -> [Statement; 2] {
     let sql = "UPDATE answers SET name = substr(name, length(?1) + 1) WHERE instr(name, ?1) = 1";
     [
@@ -211,7 +208,7 @@ pub(crate) fn reveal(local: LocalId) -> [Statement; 2] {
     ]
 }
 
-/// Rewords the failure of a transaction whose request has a row already.
+/// Turns the UNIQUE violation of a reused request id into a readable error. Other failures pass unchanged.
 pub fn reword(failure: Failure) -> Failure {
     let taken = "UNIQUE constraint failed: answers.request";
     if !failure.message.starts_with(taken) {
@@ -295,7 +292,10 @@ pub async fn earlier_writes(tables: &dyn Tables, name: &str) -> Result<EarlierWr
     )
     .await?;
     let cut = rows.iter().filter(|(_, row)| row.lacks_writes);
-    let cut_until_ms = cut.map(|(_, row)| row.at_ms + RETRY_MS).max().unwrap_or(0);
+    let cut_until_ms = cut
+        .map(|(_, row)| row.at_ms + RETRY_WINDOW_MS)
+        .max()
+        .unwrap_or(0);
     let mut ids: Vec<_> = rows.into_iter().flat_map(|(_, row)| row.writes).collect();
     ids.sort_unstable();
     Ok(EarlierWrites { ids, cut_until_ms })
@@ -321,8 +321,8 @@ pub async fn of_databases(
     .await
 }
 
-/// Reads the rows that meet a condition, with their rowids and sorted by rowid. Taken in `order`, the rows that fit into `bytes_max`
-/// are complete; `rest` applies to the others.
+/// Reads the rows that meet a condition, with their rowids and sorted by rowid. Row sizes are added up in `order`. Once the sum
+/// exceeds `bytes_max`, `rest` decides whether further rows are omitted or only lose their write ids.
 async fn select<const N: usize>(
     tables: &dyn Tables,
     database: LocalId,
@@ -342,7 +342,7 @@ async fn select<const N: usize>(
     let sql = format!(
         "SELECT number, json_object('request', request, 'uuid', uuid, 'name', name, 'at_ms', at_ms, 'outcome', outcome), \
          iif(fits OR length(writes) IS NULL, writes, x'') FROM \
-           (SELECT rowid AS number, sum({BYTES}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) <= {bytes_max} AS fits \
+           (SELECT rowid AS number, sum({ROW_SIZE_SQL}) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) <= {bytes_max} AS fits \
             FROM answers WHERE {condition}) \
          CROSS JOIN answers ON answers.rowid = number WHERE {is_wanted} ORDER BY number"
     );

@@ -1,7 +1,7 @@
 //! The catalogue's table `changes`. Triggers add a row for each change to `databases`.
 
-/// Makes what numbers the changes to `databases`, so that who has read them need not read all of them again.
-/// Run once, after [`crate::first_schema`]. The newest 1024 changes are kept, and up to 255 more.
+/// Creates a numbered log of the changes to `databases`, so that a node can reload only the changed rows. Run once, after
+/// [`crate::first_schema`]. The newest 1024 changes are kept, and up to 255 more.
 pub const CHANGES_SCHEMA: &str = "\
 CREATE TABLE changes(number INTEGER PRIMARY KEY NOT NULL, uuid TEXT NOT NULL) STRICT;
 INSERT INTO settings(key, value) VALUES ('changes', 0);
@@ -19,8 +19,8 @@ CREATE TRIGGER note_deleted AFTER DELETE ON databases BEGIN
   INSERT INTO changes(number, uuid) SELECT value + 1, old.uuid FROM settings WHERE key = 'changes';
 END;";
 
-/// Skips a number of `changes`, so that every node reads the catalogue whole. Run in the transaction that writes an
-/// [`EpochEnd`](tidemark_protocol::catalogue::EpochEnd): there is one for each database, so a read of the changes leaves them out.
+/// Skips a change number, which makes every node reload the whole catalogue. Run it in the transaction that writes an
+/// [`EpochEnd`](tidemark_protocol::catalogue::EpochEnd), because an incremental reload does not read those settings.
 pub const FORCE_FULL_RELOAD: &str = "UPDATE settings SET value = value + 1 WHERE key = 'changes'";
 
 /// Selects the local ids of the databases whose changes are still on record.

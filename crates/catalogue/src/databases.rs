@@ -66,7 +66,7 @@ pub(crate) fn bad_row(row: &[Value]) -> CatalogueError {
     }
 }
 
-/// Requires that the database of this local id has its name: it is neither deleted nor given to another cell.
+/// Returns a statement that fails its transaction if the database is deleted, unfinished or moved to another cell.
 pub fn require_owned(database: LocalId) -> Statement {
     let query = "SELECT 1 FROM databases WHERE uuid = ? AND name GLOB '[^!/]*'";
     require(query, text(database))

@@ -104,8 +104,8 @@ impl Deletion {
 pub struct DeletionReader(RowCollector);
 
 impl DeletionReader {
-    /// Reads the deletions of one local id, or all of them. A first local id also finds the later ones of its database.
-    /// `run` runs a statement on the catalogue.
+    /// Reads the deletions of one local id, or all deletions. A database's original local id also matches the ids that it got in
+    /// later moves. `run` runs a statement on the catalogue.
     pub fn read<E>(
         only: Option<LocalId>,
         run: impl Fn(Statement, &mut RowCollector) -> Result<(), E>,

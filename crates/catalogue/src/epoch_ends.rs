@@ -1,8 +1,7 @@
-//! Where the old epoch of each database ended when its cluster was restored.
+//! Records the position to which each database was restored, to detect bookmarks of writes that a restore lost.
 //!
-//! Any position of a later epoch counts as having reached those of earlier ones. That is wrong for the writes that a restore
-//! did not bring back. This record identifies lost positions beyond the end. For a position before the end, only the history
-//! can decide.
+//! A restore starts a new epoch, whose positions compare as newer than all earlier ones, even lost ones. So the restored position is
+//! stored as the end of the old epoch. Positions after it were lost. Those before it are checked in the history.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,8 +13,8 @@ use tidemark_protocol::{Epoch, Failure, FailureKind, LocalId, Position, Seq};
 /// Whether a state of a database survived the restores of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoreOutcome {
-    /// It is the state that a restore brought back, or has a lower sequence number. In the second case it may still be of another
-    /// line: see [`Catalogue::ancestry_query`](crate::Catalogue::ancestry_query).
+    /// The state is the restored one, or has a lower sequence number. A lower one may still belong to a diverged timeline: see
+    /// [`Catalogue::ancestry_query`](crate::Catalogue::ancestry_query).
     Kept,
     /// The state was lost in a restore.
     Lost {

@@ -1,6 +1,6 @@
 //! The catalogue's table of erased databases, with a row for each local id. The first erasure creates it.
 //!
-//! Its rows stay for ever: a voter or a backup may come back with the files after any time.
+//! Rows are never deleted, because an offline voter or a backup may bring back an erased database's files at any time.
 
 use std::collections::HashSet;
 
@@ -45,7 +45,7 @@ pub enum State {
     Visible,
     /// In the catalogue, but hidden: the database is being created, or is the incoming or leftover copy of a move.
     Invisible,
-    /// No longer in the catalogue. The log, the history and the backup may still have its data.
+    /// No longer in the catalogue. The Raft log, the history and the backup may still have its data.
     Gone,
     Erased,
 }

@@ -52,7 +52,7 @@ struct CellMetadata {
     embedded: BTreeMap<String, Generations>,
     /// The previous identity of each undeleted database.
     former: BTreeMap<LocalId, FormerIdentity>,
-    /// The initial state of each branch that got its name before its content.
+    /// The initial state of each branch that became visible before its pages were copied.
     origins: BTreeMap<LocalId, Origin>,
 }
 
@@ -153,14 +153,14 @@ impl Catalogue {
         self.meta = changes.meta.clone();
     }
 
-    /// Number of the newest change that this has, for [`CatalogueReader::since`]. `None`: none are numbered yet, see
+    /// The number of the newest change applied, for [`CatalogueReader::since`]. `None`: none are numbered yet, see
     /// [`CHANGES_SCHEMA`](crate::changes::CHANGES_SCHEMA).
     pub fn changes(&self) -> Option<u64> {
         self.meta.changes
     }
 
     /// Returns the databases whose restrictions differ in the newer `reading`.
-    pub fn with_other_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
+    pub fn changed_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
         let changed = |entry: &CatalogueEntry| {
             let before = self.get(entry.id)?.attributes.restrictions;
             (before != entry.attributes.restrictions).then_some(entry.id)
@@ -246,7 +246,7 @@ impl Catalogue {
         self.invisible().filter(|entry| entry.is_unfinished())
     }
 
-    /// The hidden rows.
+    /// Returns the entries hidden from clients, such as the copies of a move. Excludes unfinished databases.
     pub fn hidden(&self) -> impl Iterator<Item = &CatalogueEntry> {
         self.invisible().filter(|entry| !entry.is_unfinished())
     }
@@ -327,7 +327,7 @@ impl Catalogue {
         all.map(|(database, former)| (*database, former))
     }
 
-    /// Returns the initial state of a branch that got its name before its content. An empty copy of it must not be read.
+    /// Returns the initial state of a branch that became visible before its pages were copied. Do not read it while it is empty.
     pub fn origin(&self, database: LocalId) -> Option<Origin> {
         self.meta.origins.get(&database).copied()
     }

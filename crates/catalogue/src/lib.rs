@@ -1,8 +1,8 @@
 //! The tables of the two internal databases, and all SQL that reads or writes them.
 //!
-//! The *catalogue* lists the databases of one cell, and keeps its settings. It is written through the log and shipped to every
-//! replica, like any database. Every node keeps a part of it in memory, as a [`Catalogue`]. The [`registry`] lists the names of
-//! all cells, and only the home cell has it.
+//! The *catalogue* lists the databases of one cell, and keeps its settings. It is written through Raft and shipped to every replica,
+//! like any database. Every node keeps a part of it in memory, as a [`Catalogue`]. The [`registry`] lists the names of all cells, and
+//! only the home cell has it.
 //!
 //! Each table has a module of its name, with its schema, its row type and its statements. SQLite stores the text of a `CREATE`
 //! statement, so even its spaces are part of the format. This crate does no I/O: a voter runs the statements, through [`Tables`].

@@ -1,7 +1,7 @@
 //! The catalogue's table `moved_requests`: the ids of the recent writes that came with a database from another cell.
 //!
-//! The request table has them too, but no history does: it has one id for each transaction, and a move brings many writes in
-//! one. So only a recovery reads this table. The rows of a database are committed no later than its name.
+//! Only the recovery of a lost cell reads it, to keep deduplicating retries. Recovery gets other request ids from the history, which
+//! has just one per transaction and so lacks those of a move. The rows commit no later than the database becomes visible.
 
 use tidemark_protocol::{LocalId, Position, RequestId, Statement, Value};
 

@@ -38,7 +38,7 @@ CREATE INDEX moves_by_name ON moves(name);
 CREATE INDEX moves_by_state ON moves(state);";
 
 /// Selects the most recent moves out of this cell. The targets of older moves notified the home cell long ago.
-const GIVEN: &str = "SELECT json_array(uuid, number) FROM moves WHERE state = 'given' \
+const SELECT_MOVED_AWAY: &str = "SELECT json_array(uuid, number) FROM moves WHERE state = 'given' \
                      ORDER BY rowid DESC LIMIT 10000";
 
 /// The state of a move attempt in this cell.
@@ -48,7 +48,7 @@ pub enum RowState {
     Leaving,
     /// At the source: the database belongs to the target. The state stays when the hidden copy is deleted.
     Given,
-    /// At the source: the database stays.
+    /// At the source: the move was aborted, so this cell still owns the database.
     Refused,
     /// At the target: the copy is hidden.
     Copying,
@@ -197,8 +197,8 @@ pub async fn refused_after(tables: &dyn Tables, rowid: u64) -> Result<Vec<MoveRo
 }
 
 /// Returns the databases that this cell gave away last, each with its number of moves.
-pub async fn recently_given(tables: &dyn Tables) -> Result<Vec<(DatabaseId, u32)>, Failure> {
-    read_json(tables, LocalId::CATALOGUE, statement(GIVEN, [])).await
+pub async fn recently_moved_away(tables: &dyn Tables) -> Result<Vec<(DatabaseId, u32)>, Failure> {
+    read_json(tables, LocalId::CATALOGUE, statement(SELECT_MOVED_AWAY, [])).await
 }
 
 /// Returns the rowid of the newest attempt, or 0.
@@ -267,7 +267,7 @@ pub fn require_attempt(target: LocalId) -> Statement {
     require("SELECT 1 FROM moves WHERE target = ?", text(target))
 }
 
-/// At the source: returns the statements that refuse a move, unless it is decided already.
+/// At the source: returns the statements that abort a move, unless it is already handed over or aborted.
 pub fn refuse(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     let sql = "UPDATE moves SET state = 'refused', reason = ?, at_ms = ? WHERE target = ? AND state = 'leaving'";
     vec![statement(
@@ -276,7 +276,7 @@ pub fn refuse(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     )]
 }
 
-/// At the target: deletes the copy, unless it is open.
+/// At the target: returns the statements that delete the incoming copy, unless it already serves requests.
 pub fn drop_copy(target: LocalId, reason: &str, now_ms: u64) -> Vec<Statement> {
     let delete = "DELETE FROM databases WHERE uuid = (SELECT target FROM moves WHERE target = ? AND state = 'copying')";
     let note = "UPDATE moves SET state = 'dropped', reason = ?, at_ms = ? WHERE target = ? AND state = 'copying'";

@@ -11,7 +11,7 @@ use crate::tables::{Tables, read_json};
 
 /// The most notices in one message.
 pub const BATCH: usize = 500;
-const CHANGE: &str = "(SELECT value FROM settings WHERE key = 'changes')";
+const LAST_CHANGE_SQL: &str = "(SELECT value FROM settings WHERE key = 'changes')";
 
 /// Returns the SQL that creates the table and its triggers.
 pub(crate) fn schema() -> String {
@@ -59,7 +59,7 @@ pub fn delete_up_to(last: u64) -> Statement {
 /// Returns the oldest [`BATCH`] notices, with the numbers of their rows.
 pub async fn next_batch(tables: &dyn Tables) -> Result<Vec<(u64, Notice)>, Failure> {
     let sql = format!(
-        "SELECT json_array(number, json_object('entry', json(entry), 'state', state, 'change', {CHANGE}, \
+        "SELECT json_array(number, json_object('entry', json(entry), 'state', state, 'change', {LAST_CHANGE_SQL}, \
          'deleted_by', deleted_by)) FROM untold ORDER BY number LIMIT {BATCH}"
     );
     read_json(tables, LocalId::CATALOGUE, statement(&sql, [])).await
@@ -69,7 +69,7 @@ pub async fn next_batch(tables: &dyn Tables) -> Result<Vec<(u64, Notice)>, Failu
 pub async fn notices_after(tables: &dyn Tables, after: LocalId) -> Result<Vec<Notice>, Failure> {
     let entry = entry_json("databases");
     let sql = format!(
-        "SELECT json_object('entry', {entry}, 'state', 'named', 'change', {CHANGE}) FROM databases \
+        "SELECT json_object('entry', {entry}, 'state', 'named', 'change', {LAST_CHANGE_SQL}) FROM databases \
          WHERE uuid > ? AND name GLOB '[^!/]*' ORDER BY uuid LIMIT {BATCH}"
     );
     read_json(tables, LocalId::CATALOGUE, statement(&sql, [text(after)])).await

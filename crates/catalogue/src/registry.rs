@@ -1,13 +1,13 @@
-//! The registry: the home's hidden database of all names. It is read by SQL, and never held in memory.
+//! The registry: an internal database in the home cell that keeps database names unique across cells. A row's states are:
 //!
 //! ```text
 //! claimed ──> named ──> deleted
 //!    └──────> withdrawn
 //! ```
 //!
-//! A claim is inserted only if its UUID is new and no claimed or named row has its name. That alone keeps names unique. All else is a
-//! [`Notice`] of what a cell has committed. A notice replaces a row whose (moves, epoch, change) is lower, so duplicate and delayed
-//! notices are harmless. Deleted and withdrawn rows stay for a while, so that a late claim or notice cannot take their place.
+//! A cell claims a name before it creates a database. The claim succeeds only if the UUID is new and no claimed or named row has the
+//! name. The cell reports each later change in a [`Notice`]. A notice only replaces a row with a lower version (moves, epoch,
+//! change), so duplicate and delayed notices are harmless. Deleted and withdrawn rows remain as tombstones for a while.
 
 mod generations;
 mod names;

@@ -1,6 +1,6 @@
 //! The catalogue's table of the replicas that have ever connected to this cell. It is created on the first connection.
 //!
-//! A replica that is cut off keeps its copies and its counts of usage, so a row stays until an operator removes it.
+//! A disconnected replica still holds data and usage counters, so a row stays until an operator removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ CREATE TABLE IF NOT EXISTS replicas(
   record TEXT NOT NULL
 ) STRICT, WITHOUT ROWID";
 
-/// This setting has the epoch of the catalogue in which the table is known to be complete. A recovery begins another epoch.
+/// Setting: the catalogue epoch in which the table lists every replica. A recovery changes the epoch, which invalidates it.
 const COMPLETE_IN: &str = "replicas_complete_in";
 
 /// A row of the table.
@@ -32,8 +32,8 @@ pub struct ReplicaRecord {
 }
 
 impl ReplicaRecord {
-    /// Returns a placeholder record for replicas that a cell may have failed to list. Its id differs in each `epoch`, so that a
-    /// script that removes one placeholder does not also dismiss a later loss.
+    /// Returns a placeholder for replicas that may be missing from the table, as after a recovery. Its id depends on `epoch`, so that
+    /// a script that removes one placeholder by id cannot remove a later one.
     pub fn of_unlisted(unlisted: Unlisted, epoch: Epoch, region: Region) -> Self {
         let replica = KnownReplica {
             node: NodeId(!(u64::from(unlisted.cell.0) << 32 | u64::from(epoch.0))),

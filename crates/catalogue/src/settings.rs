@@ -26,22 +26,22 @@ pub const PRIMARY_REGION: &str = "primary_region";
 /// Setting prefix for a revoked token, followed by the token's id. The value is its expiry in seconds since 1970, or 0 for never.
 /// Older releases ignore these settings.
 pub const REVOKED: &str = "revoked/";
-/// What the key of a setting begins with that has the [`Generations`](tidemark_protocol::embedded::Generations) of a database's embedded replicas; the rest is the name of
-/// the database. It stays when the database is deleted.
+/// Setting prefix for the [`Generations`](tidemark_protocol::embedded::Generations) of a database's embedded replicas, followed by
+/// the database's name. The setting outlives the database.
 pub const EMBEDDED: &str = "embedded/";
 /// Setting prefix for the [`FormerIdentity`] of an undeleted database, followed by its UUID. The setting survives another deletion, as the
 /// database may be undeleted again. It is removed when the former history expires.
 pub const FORMER: &str = "former/";
-/// What the key of a setting begins with that has the [`Origin`](tidemark_protocol::catalogue::Origin) of a branch; the rest is its UUID. Only a branch has one that
-/// got its name before its content.
+/// Setting prefix for the [`Origin`](tidemark_protocol::catalogue::Origin) of a branch, followed by its UUID. Set only for a branch
+/// that became visible before its pages were copied.
 pub const ORIGIN: &str = "origin/";
-/// What the key of a setting begins with that has a database's [`CatalogueEntry::size_limit`](tidemark_protocol::CatalogueEntry::size_limit); the rest is its local id. It
-/// stays as long as the record of the database's deletion.
+/// Setting prefix for a database's [`CatalogueEntry::size_limit`](tidemark_protocol::CatalogueEntry::size_limit), followed by its
+/// local id. After a deletion, it is kept as long as the row in `deletions`.
 pub const SIZE_LIMIT: &str = "size_limit/";
 /// Setting prefix for a database's [`Attributes`] as JSON, followed by its local id. The setting is kept as long as the record of the
 /// database's deletion.
 pub const ATTRIBUTES: &str = "attributes/";
-/// Setting: the number of the newest row of the table `erasures`. A cell that has erased nothing has neither.
+/// Setting: the number of the newest row of the table `erasures`. Absent until the first erasure.
 pub const ERASURES: &str = "erasures";
 /// Setting prefix for a member's region, followed by the member's incarnation.
 pub const REGION: &str = "region/";
@@ -49,11 +49,11 @@ pub const REGION: &str = "region/";
 pub const CLOCK_STEP: &str = "clock_step/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
 pub const OWN_CELL: &str = "cell";
-/// What the key of a setting begins with that has a [`CellEntry`] as JSON; the rest is its number.
+/// Setting prefix for a [`CellEntry`] as JSON, followed by the cell's number.
 pub const CELL: &str = "cell/";
 /// Setting: number of the newest row of `changes`. Catalogues that are older than that table have none.
 pub const CHANGES: &str = "changes";
-/// The prefix of the settings that have the newest epoch in which a cell is known to have reported.
+/// Setting prefix for the newest epoch in which a cell has reported to the home cell, followed by the cell's number.
 pub const REPORTED: &str = "reported/";
 /// The prefix of the settings that have the epoch of a cell's last rejoin.
 pub const FENCED: &str = "fenced/";
@@ -71,7 +71,7 @@ const REVOKE: &str = "INSERT INTO settings(key, value) VALUES (?, ?) ON CONFLICT
 const RESTRICT: &str = "UPDATE settings SET value = json_set(value, \
     '$.access', iif(?1 IS NULL OR coalesce(value ->> 'access', 'full') IS ?2, coalesce(value ->> 'access', 'full'), ?1), \
     '$.token_generation', coalesce(value ->> 'token_generation', 0) + ?3) WHERE key = ?4";
-/// Deletes expired clock steps. The key range matches the prefix, because `0` is the character after `/`.
+/// Deletes expired clock jumps. The key range matches the prefix, because `0` is the character after `/`.
 const PRUNE_STEPS: &str = "DELETE FROM settings WHERE key >= 'clock_step/' AND key < 'clock_step0' \
                             AND max(value ->> 'from_ms', value ->> 'to_ms') < ?";
 const RECORD_ENDS: &str =
@@ -190,7 +190,7 @@ pub fn restrict(database: LocalId, edit: &EditDatabase) -> [Statement; 2] {
     ]
 }
 
-/// Returns the statements that record steps of the clock, and forget those before `horizon_ms`.
+/// Returns the statements that record jumps of the wall clock, and delete those before `horizon_ms`.
 pub fn record_clock_steps(steps: &[ClockStep], horizon_ms: u64) -> Vec<Statement> {
     let mut statements = vec![statement(PRUNE_STEPS, [integer(horizon_ms)])];
     statements.extend(steps.iter().map(|step| {

@@ -49,7 +49,7 @@ pub(crate) fn as_text(value: &Value) -> Option<String> {
     }
 }
 
-/// Returns a statement that changes nothing. A write of it waits for all earlier writes.
+/// Returns a statement that changes nothing. Submitted as a write, it is a barrier that waits for all earlier writes.
 pub fn no_op() -> Statement {
     statement("SELECT 1", [])
 }

@@ -14,13 +14,13 @@ impl Cluster {
                 while !self.directory.has_cells() && changes.changed().await.is_ok() {}
                 tokio::join!(
                     repeat("read this cell's state", || self.watch_replaced()),
-                    self.keep_checking(),
+                    self.run_replacement_check(),
                     self.lead(),
                 );
             };
             tokio::select! {
                 biased;
-                () = self.check.failed() => {}
+                () = self.check.wait_for_failure() => {}
                 () = work => {}
             }
         })
@@ -33,7 +33,7 @@ impl Cluster {
             let term = *terms.borrow_and_update();
             let lead = async {
                 if let Some(term) = term
-                    && self.check.ended(Some(term)).await
+                    && self.check.wait_for_result(Some(term)).await
                 {
                     tokio::join!(
                         repeat("copy the home's settings", || self.follow_home(term)),

@@ -1,4 +1,5 @@
-//! Delays a leader's answers until it has checked with the other cells that its own cell is not replaced or stale.
+//! While a voter was down or paused, its cell may have been recovered on other machines, or its disk reset to an old copy. So a
+//! leader delays its responses until it has checked for both with the other cells.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,14 +9,14 @@ use tidemark_protocol::{Failure, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::waits::ROUND_WAIT;
+use crate::waits::ROUND_TIMEOUT;
 
-/// A process that was paused for this long may have been replaced. A rejoin waits as long for the old voters.
+/// After a process pause this long, the cell may have been replaced. A rejoin waits equally long for old voters to respond.
 pub(crate) const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// How often the process records a timestamp, to detect pauses.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest wait for the check: one round of requests to the other cells, and the comparison.
-const WAIT_MAX: Duration = ROUND_WAIT.saturating_add(Duration::from_secs(1));
+const CHECK_TIMEOUT: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Whether this voter has checked that its cell was not replaced. A cluster of one cell always passes.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ pub struct ReplacementCheck {
 #[derive(Clone, Copy, Debug)]
 struct State {
     /// Whether the other cells were queried since the start or the last pause, and none reported this cell as replaced.
-    has_asked: bool,
+    has_queried_cells: bool,
     /// The last term in which this voter compared the other cells' responses with its newest catalogue.
     compared: Option<Term>,
     ran_at: Instant,
@@ -38,14 +39,14 @@ struct State {
 impl State {
     fn unchecked() -> Self {
         Self {
-            has_asked: false,
+            has_queried_cells: false,
             compared: None,
             ran_at: Instant::now(),
         }
     }
 
     fn passes(&self, term: Option<Term>) -> bool {
-        self.has_asked && self.compared >= term && self.ran_at.elapsed() < PAUSE_THRESHOLD
+        self.has_queried_cells && self.compared >= term && self.ran_at.elapsed() < PAUSE_THRESHOLD
     }
 }
 
@@ -77,11 +78,11 @@ impl ReplacementCheck {
             return true;
         }
         // Boxed, so that this future does not enlarge the future of every request.
-        Box::pin(timeout(WAIT_MAX, self.ended(term))).await == Ok(true)
+        Box::pin(timeout(CHECK_TIMEOUT, self.wait_for_result(term))).await == Ok(true)
     }
 
     /// Waits for the end of the check, and returns whether it has passed.
-    pub(crate) async fn ended(&self, term: Option<Term>) -> bool {
+    pub(crate) async fn wait_for_result(&self, term: Option<Term>) -> bool {
         let mut changes = self.state.subscribe();
         while !self.has_passed(term) {
             if self.failure.get().is_some() || changes.changed().await.is_err() {
@@ -97,7 +98,7 @@ impl ReplacementCheck {
     }
 
     /// Resolves once the check has failed.
-    pub(crate) async fn failed(&self) {
+    pub(crate) async fn wait_for_failure(&self) {
         let mut changes = self.state.subscribe();
         while self.failure.get().is_none() && changes.changed().await.is_ok() {}
     }
@@ -108,7 +109,7 @@ impl ReplacementCheck {
 
     pub(crate) fn pass(&self, term: Option<Term>) {
         self.state.send_modify(|state| {
-            (state.has_asked, state.compared) = (true, term.max(state.compared));
+            (state.has_queried_cells, state.compared) = (true, term.max(state.compared));
         });
     }
 
@@ -120,11 +121,11 @@ impl ReplacementCheck {
         }
     }
 
-    /// Resolves when the process resumes after a pause. Requests may run earlier, so they also check for a pause.
-    pub(crate) async fn paused(&self) {
+    /// Resolves when the process resumes after a pause. A request may run before this wakes, so `has_passed` checks too.
+    pub(crate) async fn wait_for_pause(&self) {
         let mut has_run = true;
         while has_run {
-            sleep(TICK).await;
+            sleep(TICK_INTERVAL).await;
             self.state.send_if_modified(|state| {
                 let now = Instant::now();
                 has_run = now - state.ran_at < PAUSE_THRESHOLD;
@@ -152,16 +153,20 @@ mod tests {
         assert!(check.has_passed(first));
         assert!(!check.has_passed(second));
 
-        assert!(timeout(10 * PAUSE_THRESHOLD, check.paused()).await.is_err());
+        assert!(
+            timeout(10 * PAUSE_THRESHOLD, check.wait_for_pause())
+                .await
+                .is_err()
+        );
         assert!(check.has_passed(first));
         tokio::time::advance(PAUSE_THRESHOLD).await;
         assert!(!check.has_passed(None));
-        check.paused().await;
+        check.wait_for_pause().await;
         assert!(!check.passes(first).await);
 
         check.begin();
         check.pass(second);
         check.fail(replaced(tidemark_protocol::CellId::HOME));
-        assert!(!check.ended(second).await);
+        assert!(!check.wait_for_result(second).await);
     }
 }

@@ -1,17 +1,15 @@
-//! How a new database gets its name in a cluster of several cells.
+//! Keeps database names unique across cells: a cell must claim a name at the home cell before it uses the name.
 //!
-//! 1. Its cell lists it as unfinished, and gives it its content if it has any.
-//! 2. The cell's leader claims the name at the home.
-//! 3. If the home grants it, the leader names the row, under the client's request id. That commit alone decides.
+//! 1. The cell adds the new database to its catalogue as unfinished (invisible to clients), and copies in any content.
+//! 2. The cell's leader claims the name.
+//! 3. If the claim is granted, the leader makes the database visible, under the client's request id. This is the commit point.
 //!
-//! After any failure, this leader or the next removes the unfinished row. Naming and removing both reach the home through
-//! [`crate::outbox`], so every claim ends as named or withdrawn, even one whose answer was lost or that arrives late.
+//! After a failure, this leader or the next deletes the unfinished row. [`crate::outbox`] reports either outcome to the home cell, so
+//! no claim stays pending, even if its response was lost.
 //!
-//! Another claim of the name waits for that outcome. If it has the same request id, it is a retry that went to another cell or
-//! leader, and it is answered with the first database.
+//! A second claim of the name waits for that outcome. If it has the same request id, it is a retry and gets the first database.
 //!
-//! A deletion may be acknowledged to the client before the home is notified. So a name is refused as taken only if its database is
-//! still found.
+//! The home cell may not have received a recent deletion yet. So a name counts as taken only if a lookup still finds its database.
 
 use fail::fail_point;
 use futures_util::future::BoxFuture;
@@ -31,7 +29,7 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, refused, unavailable};
 use crate::home_requests::HomeRequest;
-use crate::waits::{HOME_WAIT, PAUSE_MAX, PAUSE_MIN};
+use crate::waits::{HOME_TIMEOUT, PAUSE_MAX, PAUSE_MIN};
 
 /// The outcome of [`Cluster::claim`].
 #[derive(Debug)]
@@ -56,14 +54,14 @@ pub(crate) struct Verdict {
 }
 
 impl Cluster {
-    /// Returns a guard if the cluster has one cell. While it is held, a name may be given without a claim.
+    /// Returns a guard if the cluster has one cell. While it is held, databases may be created without claiming their names.
     pub async fn alone(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        let guard = self.naming.read().await;
+        let guard = self.naming_lock.read().await;
         (!self.uses_registry()).then_some(guard)
     }
 
-    /// Fails early if a claim would: before the content is copied, and without a write. Returns the database that an earlier
-    /// try of the request created.
+    /// Checks, without a write, that the name could be claimed, so that a creation fails before it copies any content. If this is a
+    /// retry of a request that already succeeded, returns the database that it created.
     pub fn check_name<'a>(
         &'a self,
         term: Term,
@@ -71,7 +69,7 @@ impl Cluster {
         request: Option<RequestId>,
     ) -> BoxFuture<'a, Result<Option<DatabaseInfo>, Failure>> {
         Box::pin(async move {
-            let deadline = Deadline::after(HOME_WAIT);
+            let deadline = Deadline::after(HOME_TIMEOUT);
             let asked = async {
                 self.flush_outbox(deadline).await?;
                 let name = name.to_owned();
@@ -80,7 +78,7 @@ impl Cluster {
             };
             let rival: Option<Row> = asked.await.map_err(|it| not_granted(name, &it))?;
             if let Some(rival) = rival.filter(|rival| rival.state != NameState::Claimed)
-                && let Some(created) = self.created_by(term, &rival, request).await?
+                && let Some(created) = self.resolve_conflict(term, &rival, request).await?
             {
                 return Ok(Some(created));
             }
@@ -97,11 +95,11 @@ impl Cluster {
         request: Option<RequestId>,
     ) -> BoxFuture<'a, Result<Claimed, Failure>> {
         Box::pin(async move {
-            if gives_names_alone() {
+            if sabotage_skips_claim() {
                 return Ok(Claimed::Granted(Vec::new()));
             }
             let claim = self.claim_of(database, created_at, request)?;
-            let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_WAIT));
+            let (name, deadline) = (&claim.entry.name, Deadline::after(HOME_TIMEOUT));
             let failed = |failure| not_granted(name, &failure);
             let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
             let mut has_flushed = false;
@@ -113,7 +111,7 @@ impl Cluster {
                     Some(ref holder) if holder.entry.uuid == claim.entry.uuid => {
                         fail_point!("cells::after_claim");
                         let earlier = verdict.answers.iter().find(|row| row.is_of(request));
-                        if let Some(created) = earlier.and_then(|row| created(row, name)) {
+                        if let Some(created) = earlier.and_then(|row| created_database(row, name)) {
                             return Ok(Claimed::Before(created));
                         }
                         let inherited = self.inherit(term, &claim.entry, &verdict).await;
@@ -126,14 +124,14 @@ impl Cluster {
                         continue;
                     }
                     Some(ref holder) if holder.state != NameState::Claimed => {
-                        if let Some(created) = self.created_by(term, holder, request).await? {
+                        if let Some(created) = self.resolve_conflict(term, holder, request).await? {
                             return Ok(Claimed::Before(created));
                         }
                     }
                     Some(_) | None => {}
                 }
                 if deadline.remaining() < 2 * PAUSE_MAX {
-                    return Err(undecided(name, verdict.holder.as_ref(), request));
+                    return Err(claim_timed_out(name, verdict.holder.as_ref(), request));
                 }
                 sleep(backoff.pause()).await;
             }
@@ -184,7 +182,7 @@ impl Cluster {
 
     /// Handles a name conflict with `rival`. Returns the database if an earlier try of the request created it, and `None` if `rival`
     /// is deleted. Fails otherwise.
-    async fn created_by(
+    async fn resolve_conflict(
         &self,
         term: Term,
         rival: &Row,
@@ -195,13 +193,13 @@ impl Cluster {
             return self.require_deleted(rival).await.map(|()| None);
         };
         let question = HomeRequest::FirstAnswer(request);
-        let asked = self.call_home(term, question, Deadline::after(HOME_WAIT));
+        let asked = self.call_home(term, question, Deadline::after(HOME_TIMEOUT));
         let row: Option<AnswerRow> = match asked.await {
             // A home cell that runs 0.2.0 does not support this request.
             Err(failure) if failure.kind == FailureKind::BadRequest => None,
             asked => asked.map_err(|it| not_granted(name, &it))?,
         };
-        match row.and_then(|row| created(&row, name)) {
+        match row.and_then(|row| created_database(&row, name)) {
             Some(created) => Ok(Some(created)),
             None if rival.created_by == Some(request) => self.describe(rival.clone()).map(Some),
             None => self.require_deleted(rival).await.map(|()| None),
@@ -211,7 +209,11 @@ impl Cluster {
     /// Fails unless a lookup in the cells confirms that the database of this registry row is deleted.
     async fn require_deleted(&self, Row { cell, entry, .. }: &Row) -> Result<(), Failure> {
         let (name, uuid) = (&entry.name, entry.uuid.to_string());
-        match self.directory.find(&uuid, Deadline::after(HOME_WAIT)).await {
+        match self
+            .directory
+            .find(&uuid, Deadline::after(HOME_TIMEOUT))
+            .await
+        {
             Ok(None) => Ok(()),
             Ok(Some(_)) => Err(name_exists(name)),
             Err(failure) => {
@@ -238,7 +240,7 @@ impl Cluster {
             registry.claim(term, sender, claim).await?;
             fail_point!("cells::after_grant");
         }
-        let holder = registry.rival(name, claim.request).await?;
+        let holder = registry.find_conflict(name, claim.request).await?;
         if holder.is_none() {
             open?;
         }
@@ -285,7 +287,7 @@ pub fn name_exists(name: &str) -> Failure {
 }
 
 /// Returns the row's answer, if its request created a database of this name.
-fn created(row: &AnswerRow, name: &str) -> Option<DatabaseInfo> {
+fn created_database(row: &AnswerRow, name: &str) -> Option<DatabaseInfo> {
     let Outcome::Created(created) = row.first_answer().ok()?.outcome else {
         return None;
     };
@@ -300,7 +302,7 @@ fn not_granted(name: &str, failure: &Failure) -> Failure {
     unavailable(text).retry_after(2 * PAUSE_MAX)
 }
 
-fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Failure {
+fn claim_timed_out(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Failure {
     let Some(Row {
         cell,
         created_by,
@@ -326,8 +328,8 @@ fn undecided(name: &str, holder: Option<&Row>, request: Option<RequestId>) -> Fa
     Failure::new(kind, text).retry_after(2 * PAUSE_MAX)
 }
 
-/// A deliberate bug, which the tests must find: a cell gives a name without asking the home.
-fn gives_names_alone() -> bool {
+/// A deliberate bug, which the tests must find: a cell creates a database without claiming its name at the home cell.
+fn sabotage_skips_claim() -> bool {
     fail_point!("sabotage::name", |_| true);
     false
 }

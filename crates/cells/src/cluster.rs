@@ -64,9 +64,9 @@ pub struct Cluster {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) progress: watch::Sender<Progress>,
     /// Held at the home while it changes the list of cells.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) cells_lock: tokio::sync::Mutex<()>,
     /// Read-locked while a single-cell cluster names a database. Admitting a new cell takes the write lock.
-    pub(crate) naming: RwLock<()>,
+    pub(crate) naming_lock: RwLock<()>,
     /// When this leader last received the home cell's settings, or else began to request them.
     pub(crate) settings_at: Mutex<Option<Instant>>,
     /// The term in which this node leads a recovered cell that has yet to rejoin.
@@ -95,8 +95,8 @@ impl Cluster {
             directory,
             clock,
             progress: watch::Sender::default(),
-            changing: tokio::sync::Mutex::default(),
-            naming: RwLock::default(),
+            cells_lock: tokio::sync::Mutex::default(),
+            naming_lock: RwLock::default(),
             settings_at: Mutex::default(),
             rejoining: watch::Sender::default(),
             check,
@@ -111,7 +111,7 @@ impl Cluster {
         self.stopping.send_replace(true);
     }
 
-    /// Whether the registry decides on names. It is complete before the home admits the second cell.
+    /// Whether names must be claimed in the home cell's registry, which is the case once the cluster has a second cell.
     pub fn uses_registry(&self) -> bool {
         let has_several = || self.cells().is_ok_and(|cells| cells.all.len() > 1);
         self.directory.has_cells() && has_several()

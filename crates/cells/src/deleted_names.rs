@@ -10,11 +10,11 @@ use tidemark_protocol::{Failure, FailureKind, Term};
 use crate::cluster::Cluster;
 use crate::failures::unavailable;
 use crate::home_requests::HomeRequest;
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 impl Cluster {
-    /// Whether a database of this name can still be undeleted. May miss another cell's deletion that has not reached the home cell,
-    /// unless the home has granted the name again.
+    /// Whether a deleted database of this name can still be undeleted. The result may miss a very recent deletion in another cell. It
+    /// is exact once the home cell has granted the name again.
     pub fn was_deleted<'a>(
         &'a self,
         term: Term,
@@ -25,7 +25,7 @@ impl Cluster {
                 return self.was_deleted_here(name).await;
             }
             let question = HomeRequest::WasDeleted(name.to_owned());
-            let asked = self.call_home(term, question, Deadline::after(HOME_WAIT));
+            let asked = self.call_home(term, question, Deadline::after(HOME_TIMEOUT));
             asked.await.map_err(|failure| match failure.kind == FailureKind::BadRequest {
                 true => unavailable(format!(
                     "database '{name}' was not created, because the home cell runs a version before 0.3.0: upgrade it"

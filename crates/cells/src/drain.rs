@@ -1,7 +1,7 @@
 //! Closes a cell to new databases, and moves its existing databases away.
 //!
-//! The command asks for one round after another. Each round begins a few ordinary moves. Only the cell's state and those moves
-//! are stored, so a drain can be interrupted, repeated or undone at any time.
+//! `tidemark cells drain` sends repeated requests (rounds), each of which starts a few ordinary moves. Only the cell's state and
+//! those moves are stored, so a drain can be interrupted, repeated or undone at any time.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use tidemark_protocol::{CatalogueEntry, Failure, FailureKind, Term};
 use crate::failures::refused;
 use crate::operations::Operations;
 use crate::steps::{Drain, Step};
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// The most moves that a drain runs concurrently.
 const MOVING_MAX: usize = 32;
 /// The most databases that one response lists as unable to move.
-const NAMED_MAX: usize = 100;
+const PROBLEMS_MAX: usize = 100;
 
 /// The state of a drain after one round of moves.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DrainProgress {
-    /// The last rowid in the cell's `moves` table before this drain. A later move that was refused is not retried.
+    /// The last rowid in the cell's `moves` table before this drain. Aborted moves with a higher rowid are not retried.
     pub after: u64,
     pub databases: usize,
     /// Whether another round may get further.
@@ -36,7 +36,7 @@ pub struct DrainProgress {
 
 impl DrainProgress {
     fn note(&mut self, name: &str, problem: Option<String>) {
-        let problem = problem.filter(|_| self.problems.len() < NAMED_MAX);
+        let problem = problem.filter(|_| self.problems.len() < PROBLEMS_MAX);
         self.problems
             .extend(problem.map(|it| (name.to_owned(), it)));
     }
@@ -102,7 +102,7 @@ impl Operations {
             if row.state == RowState::Leaving {
                 let status =
                     self.databases
-                        .act(row.uuid, MoveAction::Status, Deadline::after(HOME_WAIT));
+                        .act(row.uuid, MoveAction::Status, Deadline::after(HOME_TIMEOUT));
                 problem = status.await.ok().and_then(|it| it.reason).or(problem);
                 skipped.insert(row.source, None);
                 room = room.saturating_sub(1);
@@ -126,7 +126,7 @@ impl Operations {
             }
             let begun = next.iter().map(|(entry, start)| {
                 self.databases
-                    .act(entry.uuid, start.clone(), Deadline::after(HOME_WAIT))
+                    .act(entry.uuid, start.clone(), Deadline::after(HOME_TIMEOUT))
             });
             let begun = join_all(begun).await;
             for ((entry, _), begun) in next.iter().zip(begun) {

@@ -46,7 +46,7 @@ pub(crate) struct Evidence {
     pub(crate) arrivals: Vec<Arrival>,
 }
 
-/// A move that the target has completed. So the source has committed that it gave the database away.
+/// A move that its target cell has completed, which proves that the source cell committed the handover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Arrival {
     /// The local id at the source.
@@ -63,7 +63,7 @@ impl Evidence {
         let from = self.from;
         let still_owned = self.arrivals.iter().find_map(|arrival| {
             let entry = catalogue.owned(arrival.source)?;
-            // A rejoin may undo a move. The database then has more moves, or was recovered since.
+            // Owning a moved database is valid if a rejoin undid the move. Then its move count was raised, or its epoch is newer.
             let ends = catalogue.epoch_ends(entry.id);
             let was_recovered = ends.iter().any(|end| end.next > arrival.epoch);
             (entry.moves < arrival.number && !was_recovered).then_some(&entry.name)

@@ -33,15 +33,15 @@ enum Line {
     Evidence(Evidence),
 }
 
-fn encoded_again(line: &[u8]) -> Option<String> {
+fn reencode(line: &[u8]) -> Option<String> {
     let line: Line = serde_json::from_slice(line).ok()?;
     Some(serde_json::to_string(&line).expect("plain fields"))
 }
 
 /// Panics if a line decodes but does not survive a round trip.
 pub fn messages(lines: &[u8]) {
-    for line in lines.split(|byte| *byte == b'\n').filter_map(encoded_again) {
-        assert_eq!(encoded_again(line.as_bytes()), Some(line));
+    for line in lines.split(|byte| *byte == b'\n').filter_map(reencode) {
+        assert_eq!(reencode(line.as_bytes()), Some(line));
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
         for line in MESSAGES.lines() {
             let later = line.replace(r#""cell":"#, r#""later":[1],"cell":"#);
             for read in [line, &later] {
-                assert_eq!(encoded_again(read.as_bytes()).as_deref(), Some(line));
+                assert_eq!(reencode(read.as_bytes()).as_deref(), Some(line));
             }
         }
     }

@@ -42,7 +42,7 @@ impl Cluster {
             .await
     }
 
-    /// Answers as the home's leader, whose term was just confirmed.
+    /// Handles a cell's request at the home cell's leader. The caller has just verified that this node still leads.
     pub(crate) async fn answer(
         &self,
         term: Term,
@@ -61,7 +61,9 @@ impl Cluster {
         let (registry, now_ms) = (self.registry(), self.clock.unix_ms());
         let sender = (message.cell, message.epoch);
         Ok(match message.question {
-            HomeRequest::Rival { name, request } => json!(registry.rival(&name, request).await?),
+            HomeRequest::Rival { name, request } => {
+                json!(registry.find_conflict(&name, request).await?)
+            }
             HomeRequest::Claim(claim) => json!(self.decide_claim(term, sender, &claim).await?),
             HomeRequest::FirstAnswer(request) => json!(self.answer_row(request).await?),
             HomeRequest::WasDeleted(name) => json!(self.was_deleted_anywhere(&name).await?),
@@ -97,7 +99,7 @@ impl Cluster {
         if state == Some(CellState::Removed) {
             return Err(removed(cell));
         }
-        // A replaced cell's report is not refused: the response has the later epoch, which the sender acts on.
+        // Accept a report even from a replaced cell: the response carries the newer epoch, which makes that cell stop.
         let is_report = matches!(message.question, HomeRequest::Report(_));
         if !is_report && self.later_epoch(cell, message.epoch).await?.is_some() {
             return Err(replaced(cell));

@@ -54,6 +54,6 @@ pub(crate) struct Report {
 /// The home's answer to a [`Report`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Reported {
-    /// The epoch in which the cell was recovered on other nodes. The report then has no effect.
+    /// The newer epoch, if the reporting cell was replaced by a recovery on other nodes. Its report is then ignored.
     pub(crate) replaced_in: Option<Epoch>,
 }

@@ -1,12 +1,11 @@
-//! How a new cell joins a cluster. Its first leader asks the home before it writes its catalogue, and retries until it gets a
-//! response. The home goes through these steps, and skips those that an earlier try has done:
+//! Adds a new cell to a cluster. Before the new cell's leader writes its catalogue, it sends a join request to the home cell (the
+//! cluster's first), and retries until it gets a response. The home cell does the following, skipping what is already done:
 //!
-//! 1. It refuses node ids and URLs that are taken.
-//! 2. For the second cell of the cluster, it checks that its voters and replicas support cells, and commits the new tables. Nothing
-//!    is written before this commit.
-//! 3. It copies its names into the registry, in batches. Meanwhile it works as a cluster of one cell.
-//! 4. It commits the new cell's number with its founder. From now on names need a claim.
-//! 5. It waits until the registry has the last names that were given without one, and answers.
+//! 1. It rejects node ids and URLs that are taken.
+//! 2. If it is the only cell so far, it checks that its voters and replicas support multiple cells, and creates the tables for that.
+//! 3. It copies its database names into the registry, the cluster-wide list of names. Meanwhile it still works as the only cell.
+//! 4. It commits the new cell's number. From now on, each new name must first be claimed in the registry.
+//! 5. It waits until the registry also has the names created during step 3, and responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +22,12 @@ use tidemark_protocol::{BookmarkKey, Failure, FailureKind, Incarnation, Region, 
 
 use crate::cluster::Cluster;
 use crate::failures::refused;
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 pub(crate) const JOIN_PATH: &str = "/tidemark/v1/home/join";
 /// The timeout of one join request. The home cell continues its work after the timeout.
-const JOIN_WAIT: Duration = Duration::from_secs(10);
-/// The key prefix of the home's settings that map a founder (the incarnation in a join request) to its cell id.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Setting prefix that maps the `founder` of a join request to the assigned cell id, so that a retry gets the same id.
 const FOUNDER: &str = "founder/";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,10 +46,10 @@ pub(crate) struct Joined {
 }
 
 impl Cluster {
-    /// Asks the home to admit this cell. All its leaders must name the same `founder`.
+    /// Requests that the home cell admit this cell. `founder` identifies retries, so it must be the same after a leader change.
     ///
-    /// Returns the cluster's key, and the statements that complete the first catalogue. After [`FailureKind::BadRequest`],
-    /// asking again does not help.
+    /// Returns the cluster's bookmark key, and the statements that complete this cell's new catalogue. A [`FailureKind::BadRequest`]
+    /// is permanent: do not retry.
     pub fn join(
         &self,
         founder: Incarnation,
@@ -68,7 +67,7 @@ impl Cluster {
                 voters,
                 backup,
             };
-            let deadline = Deadline::after(JOIN_WAIT);
+            let deadline = Deadline::after(JOIN_TIMEOUT);
             let asked = self
                 .directory
                 .call(CellId::HOME, JOIN_PATH, &request, deadline);
@@ -96,9 +95,9 @@ impl Cluster {
                 Some(cell) => cell,
                 None => self.add_cell(term, join).await?,
             };
-            drop(self.naming.write().await);
+            drop(self.naming_lock.write().await);
             self.await_writes(term).await?;
-            self.flush_outbox(Deadline::after(HOME_WAIT)).await?;
+            self.flush_outbox(Deadline::after(HOME_TIMEOUT)).await?;
             let settings = self.settings()?;
             Ok(Joined { cell, settings })
         });
@@ -122,7 +121,7 @@ impl Cluster {
             tracing::info!("the home enters its databases in the registry of names");
             self.registry().create(term).await?;
             self.send_all_names(term).await?;
-            self.flush_outbox(Deadline::after(HOME_WAIT)).await?;
+            self.flush_outbox(Deadline::after(HOME_TIMEOUT)).await?;
         }
         let id = CellId(self.cells()?.all.keys().last().map_or(0, |id| id.0) + 1);
         let entry = CellEntry {
@@ -170,12 +169,12 @@ impl Cluster {
 
     fn home_schema(&self) -> Result<Vec<Statement>, Failure> {
         let mut statements = cell_schema(CellId::HOME);
-        statements.extend([self.list_registry(), set_cell(&self.own_entry()?)]);
+        statements.extend([self.add_registry_entry(), set_cell(&self.own_entry()?)]);
         Ok(statements)
     }
 
     /// Returns the statement that adds the registry to the catalogue, unless it is there.
-    pub(crate) fn list_registry(&self) -> Statement {
+    pub(crate) fn add_registry_entry(&self) -> Statement {
         databases::insert_registry(&timestamp(self.clock.unix_ms()))
     }
 }

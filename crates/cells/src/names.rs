@@ -13,7 +13,7 @@ use tidemark_protocol::{
 
 use crate::cluster::Cluster;
 use crate::failures::unavailable;
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// What one voter has on record about names. Tests compare it with the catalogues.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,7 +34,7 @@ impl Cluster {
         name_or_id: &str,
     ) -> Result<Whereabouts, Failure> {
         let (own, local) = (self.own(), self.catalogue()?.resolve(name_or_id));
-        let found = self.here(local).await?;
+        let found = self.find_local(local).await?;
         if found != Whereabouts::Unknown || !self.uses_registry() {
             return Ok(found);
         }
@@ -46,16 +46,19 @@ impl Cluster {
                 Some(cell) => return Ok(Whereabouts::Elsewhere(cell)),
             }
         }
-        let located = node.locate(name_or_id, HOME_WAIT).await?;
+        let located = node.locate(name_or_id, HOME_TIMEOUT).await?;
         let local = self.catalogue()?.resolve(name_or_id);
-        Ok(match (self.here(local).await?, located) {
+        Ok(match (self.find_local(local).await?, located) {
             (Whereabouts::Unknown, Some(cell)) => Whereabouts::Elsewhere(cell),
             (found, _) => found,
         })
     }
 
     /// Finds a database of this cell by its local id.
-    pub(crate) async fn here(&self, database: Option<LocalId>) -> Result<Whereabouts, Failure> {
+    pub(crate) async fn find_local(
+        &self,
+        database: Option<LocalId>,
+    ) -> Result<Whereabouts, Failure> {
         let Some(database) = database else {
             return Ok(Whereabouts::Unknown);
         };
@@ -68,7 +71,7 @@ impl Cluster {
 
     /// Finds the cell that can undelete a database; works only at the home cell. Defaults to the home, which has the databases that
     /// were deleted while it was the only cell.
-    pub(crate) async fn last_whereabouts(
+    pub(crate) async fn locate_deleted(
         &self,
         uuid: Option<DatabaseId>,
     ) -> Result<Whereabouts, Failure> {
@@ -125,7 +128,7 @@ impl Cluster {
         })
     }
 
-    /// Lists the databases of all cells from the registry. One that is being created is listed from its claim on.
+    /// Lists the databases of all cells from the registry, including those whose name is claimed but that are not created yet.
     pub fn list<'a>(
         &'a self,
         list: &'a ListDatabases,

@@ -24,14 +24,14 @@ use tidemark_protocol::{ClusterId, DatabaseId, Failure, LocalId, Regions, Statem
 use crate::cluster::Cluster;
 use crate::failures::{REHEARSAL, not_rejoined, refused, unavailable};
 use crate::steps::{Description, Drain, STEP_PATH, Step};
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// The path to which an [`Operation`] is posted, with the cluster secret.
 pub const OPERATIONS_PATH: &str = "/tidemark/v1/cells";
-/// The timeout of an ordinary step, at a cell that is known to be reachable.
-const STEP_WAIT: Duration = Duration::from_secs(60);
-/// The timeout of a step whose work grows with the number of databases.
-const LONG_WAIT: Duration = Duration::from_secs(3600);
+/// The timeout of an ordinary `Step` request to a cell that is known to be reachable.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a `Step` request whose work grows with the number of databases.
+const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A request of the `tidemark cells` command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -147,7 +147,8 @@ impl Operations {
         };
         self.cluster.cells()?;
         self.describe(CellId::HOME).await?;
-        self.ask_within(CellId::HOME, step, LONG_WAIT).await
+        self.call_cell_within(CellId::HOME, step, LONG_STEP_TIMEOUT)
+            .await
     }
 
     async fn list(&self) -> Result<Vec<CellSummary>, Failure> {
@@ -183,7 +184,8 @@ impl Operations {
 
     /// Requests a cell's description. The timeout is short, so this also works as a reachability check.
     pub(crate) async fn describe(&self, cell: CellId) -> Result<Description, Failure> {
-        self.ask_within(cell, Step::Describe, HOME_WAIT).await
+        self.call_cell_within(cell, Step::Describe, HOME_TIMEOUT)
+            .await
     }
 
     /// Pushes the home cell's settings to a cell without waiting for its next poll.
@@ -191,13 +193,14 @@ impl Operations {
         if cell == CellId::HOME {
             return Ok(());
         }
-        self.ask_within(cell, Step::Adopt(self.cluster.settings()?), HOME_WAIT)
+        self.call_cell_within(cell, Step::Adopt(self.cluster.settings()?), HOME_TIMEOUT)
             .await
     }
 
     /// Makes a cell resend all its database names to the home cell. Returns some of the duplicate names.
     pub(crate) async fn resync_names(&self, cell: CellId) -> Result<Vec<String>, Failure> {
-        self.ask_within(cell, Step::TellAgain, LONG_WAIT).await
+        self.call_cell_within(cell, Step::TellAgain, LONG_STEP_TIMEOUT)
+            .await
     }
 
     pub(crate) async fn ask<A: DeserializeOwned>(
@@ -205,24 +208,24 @@ impl Operations {
         cell: CellId,
         step: Step,
     ) -> Result<A, Failure> {
-        self.ask_within(cell, step, STEP_WAIT).await
+        self.call_cell_within(cell, step, STEP_TIMEOUT).await
     }
 
-    async fn ask_within<A: DeserializeOwned>(
+    async fn call_cell_within<A: DeserializeOwned>(
         &self,
         cell: CellId,
         step: Step,
         limit: Duration,
     ) -> Result<A, Failure> {
         let cluster = &self.cluster;
-        let Some(term) = cluster.leading().filter(|_| cell == cluster.own()) else {
+        let Some(term) = cluster.leader_term().filter(|_| cell == cluster.own()) else {
             return self.send(cell, step, limit).await;
         };
-        cluster.confirm(term, Deadline::after(HOME_WAIT)).await?;
+        cluster.confirm(term, Deadline::after(HOME_TIMEOUT)).await?;
         serde_json::from_value(self.run_step(term, step).await?).map_err(malformed)
     }
 
-    /// Sends a step to the voters on record for a cell, even if that is this node's own.
+    /// Sends a `Step` request over the network to a cell's recorded voters, even if this node belongs to that cell.
     pub(crate) async fn send<A: DeserializeOwned>(
         &self,
         cell: CellId,
@@ -308,7 +311,7 @@ impl Operations {
     }
 
     pub(crate) async fn lock_operations(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
-        let turn = tokio::time::timeout(STEP_WAIT, self.running.lock()).await;
+        let turn = tokio::time::timeout(STEP_TIMEOUT, self.running.lock()).await;
         turn.map_err(|_| unavailable("the home is busy with another `tidemark cells` command"))
     }
 
@@ -349,5 +352,7 @@ async fn step(State(this): State<Arc<Operations>>, request: Request) -> Response
         }
         this.run_step(term, step).await
     };
-    this.cluster.serve(Cluster::leading, request, take).await
+    this.cluster
+        .serve(Cluster::leader_term, request, take)
+        .await
 }

@@ -12,12 +12,12 @@ use tidemark_protocol::{Failure, LocalId, Term};
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, unavailable};
 use crate::home_requests::HomeRequest;
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// How long a request waits for its committed change to reach the home cell.
-const OUTBOX_WAIT: Duration = Duration::from_secs(3);
-/// The timeout of a sweep, which reads the whole registry.
-const SWEEP_WAIT: Duration = Duration::from_secs(30);
+const OUTBOX_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a `Sweep` request, which scans the whole registry for this cell's stale rows.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Whether the leader's last attempt to send the outbox to the home cell failed.
@@ -30,7 +30,7 @@ impl Cluster {
         Box::pin(async move {
             if self.uses_registry()
                 && !self.is_home_unreachable()
-                && let Err(error) = self.flush_outbox(Deadline::after(OUTBOX_WAIT)).await
+                && let Err(error) = self.flush_outbox(Deadline::after(OUTBOX_TIMEOUT)).await
             {
                 tracing::debug!(%error, "the home hears of a change later");
             }
@@ -102,7 +102,7 @@ impl Cluster {
                 history_ms,
                 answers: rows.into_iter().map(|(_, row)| row).collect(),
             };
-            self.call_home(term, question, Deadline::after(HOME_WAIT))
+            self.call_home(term, question, Deadline::after(HOME_TIMEOUT))
         };
         let entries = notices.iter().map(|it| &it.entry);
         let databases: Vec<_> = entries.map(|it| (it.name.as_str(), it.uuid)).collect();
@@ -159,9 +159,9 @@ impl Cluster {
             });
             self.send_notices(term, notices.collect()).await?;
         }
-        except.extend(moves::recently_given(&*self.voter).await?);
+        except.extend(moves::recently_moved_away(&*self.voter).await?);
         let sweep = HomeRequest::Sweep(Sweep { change, except });
-        self.call_home(term, sweep, Deadline::after(SWEEP_WAIT))
+        self.call_home(term, sweep, Deadline::after(SWEEP_TIMEOUT))
             .await
     }
 }

@@ -35,7 +35,7 @@ impl Cluster {
         statements.extend([
             settings::set_value(OWN_CELL, CellId::HOME.0.into()),
             set_cell(&home),
-            self.list_registry(),
+            self.add_registry_entry(),
         ]);
         Ok(statements)
     }

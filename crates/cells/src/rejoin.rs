@@ -1,24 +1,23 @@
-//! Brings recovered cells back into their cluster.
+//! Brings cells that were restored with `tidemark recover` back into their cluster.
 //!
-//! A recovered cell has lost its last seconds of writes, so it may list databases that others own. Its one voter leads, but does not
-//! serve. The home's leader, which may be that voter, reconciles all such cells at once:
+//! A recovered cell has lost its last writes, so it may list databases that have since moved to other cells. It therefore serves no
+//! clients until the home cell's leader has reconciled it with the other cells:
 //!
-//! 1. It reaches every cell, and sends each the new list of voters. A recovered home adds the cells that its list lacks.
-//! 2. Each cell ends its undecided moves with the recovered ones. No database can enter or leave those afterwards. The home then
-//!    waits, so that unreachable old voters that can still reach a cell notice the recovery and stop.
-//! 3. For each database that a recovered cell has or had, every cell reports its *stays* (the periods that the database spent there),
-//!    and [`decision`] finds the owner.
-//! 4. The home stores the lines of the report, and the cells make the changes.
-//! 5. The cells resend their database names to the home. If two databases now have one name, one is renamed.
+//! 1. The home cell contacts every cell, corrects its list of cells and voters, and distributes the list.
+//! 2. Each cell aborts its pending moves to or from a recovered cell. The home cell then waits, so that any surviving old voters of
+//!    that cell notice the recovery and stop.
+//! 3. Every cell reports when it held each affected database (its *stays*). From these, [`decision`] finds the owner.
+//! 4. The home cell stores a report for the operator, and the cells apply the decisions.
+//! 5. The cells resend their database names to the home cell. If two databases now have one name, one is renamed.
 //! 6. The recovered cells begin to serve.
 //!
-//! | event | what follows |
+//! | fault | why it is safe |
 //! |---|---|
-//! | a node is killed, or a message lost | the operator repeats the command. A half-applied decision is reached again |
-//! | step 2 comes late | it acts once for each recovery, so it cannot end a newer move |
-//! | a change comes late or twice | it names a local id or an attempt, and the state that it expects |
-//! | step 6 of an earlier try comes late | stays count only if the recovered cells still wait after they were read |
-//! | live cells move a database meanwhile | its first stay after the recovered cell is on record, and that is enough |
+//! | a node crashes, or a message is lost | the operator repeats the command, which reaches the same decisions |
+//! | a request of step 2 is delayed | it takes effect once for each recovery, so it cannot abort a newer move |
+//! | a request of step 4 is delayed or repeated | it applies only to one copy or move, and only in the expected state |
+//! | step 6 of an earlier run is delayed | after step 3, the home cell checks that no recovered cell serves yet |
+//! | other cells move a database meanwhile | their records still show that it left the recovered cell |
 
 mod changes;
 mod decision;
@@ -40,7 +39,7 @@ use crate::cluster::Cluster;
 use crate::failures::{not_rejoined, not_serving, refused, unavailable};
 use crate::operations::Operations;
 use crate::steps::{Action, Change, Description, Rejoin, Step};
-use crate::waits::{HOME_WAIT, PROPAGATION_WAIT};
+use crate::waits::{HOME_TIMEOUT, PROPAGATION_DELAY};
 
 /// The placeholder epoch of a cell that was removed as lost.
 pub(crate) const LOST_EPOCH: Epoch = Epoch(u32::MAX);
@@ -63,15 +62,14 @@ impl Cluster {
         self.rejoining.borrow().is_some()
     }
 
-    /// Returns the term in which this node serves. `None` until the replacement check has passed, so that other nodes try the cell's
-    /// successor.
+    /// Returns the term in which this node serves as leader. `None` until it has checked that its cell was not replaced.
     pub(crate) fn serving(&self) -> Option<Term> {
         let term = *self.voter.term().borrow();
         term.filter(|_| self.check.has_passed(term))
     }
 
     /// Returns the term in which this node serves, or waits to rejoin.
-    pub(crate) fn leading(&self) -> Option<Term> {
+    pub(crate) fn leader_term(&self) -> Option<Term> {
         self.serving().or(*self.rejoining.borrow())
     }
 }
@@ -88,7 +86,7 @@ impl Operations {
                 "this voter is of cell {cell}, which was not recovered: name the recovered voter with --url"
             )));
         }
-        if cluster.leading().is_none() && cluster.voter.other_leader().is_none() {
+        if cluster.leader_term().is_none() && cluster.voter.other_leader().is_none() {
             return Err(not_serving());
         }
         if let Some(home) = peers.get(&CellId::HOME).filter(|_| cell != CellId::HOME) {
@@ -113,7 +111,7 @@ impl Operations {
         let cells = self.gather(term, peers.into_keys().collect()).await?;
         match cells.get(&cell).map(Description::epoch) {
             Some(found) if found == epoch => self.reconcile(term, cells).await?,
-            Some(_) => return Err(gather::still_runs(cell)),
+            Some(_) => return Err(gather::old_voters_error(cell)),
             None => {
                 return Err(refused(format!(
                     "cell {cell} was removed, and cannot return: get its databases as files with `tidemark recover --database`"
@@ -150,7 +148,7 @@ impl Operations {
             }
         }
         if !recovered.is_empty() {
-            sleep(PROPAGATION_WAIT).await;
+            sleep(PROPAGATION_DELAY).await;
         }
         for cell in recovered.keys() {
             uuids.extend(self.cluster.registry().databases_in(*cell).await?);
@@ -161,12 +159,12 @@ impl Operations {
                 Ok::<_, Failure>(try_join_all(all.iter().map(ask)).await?.concat())
             };
             let mut stays = read_stays().await?;
-            let mut vanished = decision::vanished(&stays);
+            let mut vanished = decision::lost_move_targets(&stays);
             if !vanished.is_empty() {
                 // Read again: a move's target may have answered just before the move ended, and its source just after.
                 stays = read_stays().await?;
-                vanished = &vanished & &decision::vanished(&stays);
-                // The source cells may now be able to undelete the vanished databases, so they must resend their names.
+                vanished = &vanished & &decision::lost_move_targets(&stays);
+                // Each source cell may now be able to undelete a database that its target lost, so it must resend its names.
                 let sources = stays
                     .iter()
                     .filter(|it| it.to.is_some_and(|to| vanished.contains(&to.local)));
@@ -184,7 +182,7 @@ impl Operations {
                     )));
                 }
             }
-            self.settle(term, &recovered, batch, stays, &vanished)
+            self.assign_owners(term, &recovered, batch, stays, &vanished)
                 .await?;
         }
 
@@ -211,7 +209,7 @@ impl Operations {
     }
 
     /// Decides the owners of a batch of databases, and has the cells apply the changes (rejoin step 4).
-    async fn settle(
+    async fn assign_owners(
         &self,
         term: Term,
         recovered: &RecoveredCells,
@@ -238,7 +236,7 @@ impl Operations {
                 registry.remove(term, uuid).await?;
             }
             for (stay, mut action) in decision.actions {
-                // Rename the database if its name is taken. In a live cell it would at once get the other database's requests.
+                // If another database has taken the name, use a new one. Otherwise this database would receive the other's requests.
                 if let Action::TakeBack { name, .. } = &mut action
                     && registry
                         .holders(name)
@@ -246,7 +244,7 @@ impl Operations {
                         .iter()
                         .any(|it| it.uuid != uuid)
                 {
-                    *name = self.note_new_name(term, recovered, name, uuid).await?;
+                    *name = self.choose_new_name(term, recovered, name, uuid).await?;
                 }
                 let () = self
                     .ask(stay.cell, Step::Apply(Change::Settle(stay.into(), action)))
@@ -271,7 +269,7 @@ impl Operations {
                 for RegistryRow { uuid, cell, .. } in holders.into_iter().skip(1) {
                     let (from, to) = (
                         name.clone(),
-                        self.note_new_name(term, recovered, name, uuid).await?,
+                        self.choose_new_name(term, recovered, name, uuid).await?,
                     );
                     let () = self
                         .ask(cell, Step::Apply(Change::Rename { uuid, from, to }))
@@ -292,7 +290,7 @@ impl Operations {
         Ok(())
     }
 
-    async fn note_new_name(
+    async fn choose_new_name(
         &self,
         term: Term,
         recovered: &RecoveredCells,
@@ -312,11 +310,11 @@ impl Operations {
     pub(crate) async fn begin_to_serve(&self, epoch: Epoch) -> Result<(), Failure> {
         let cluster = &self.cluster;
         if cluster.position()?.epoch != epoch {
-            return Err(gather::still_runs(cluster.own()));
+            return Err(gather::old_voters_error(cluster.own()));
         }
         cluster.rejoining.send_replace(None);
         let mut term = cluster.voter.term();
-        let _ = timeout(HOME_WAIT, term.wait_for(Option::is_some)).await;
+        let _ = timeout(HOME_TIMEOUT, term.wait_for(Option::is_some)).await;
         let begun = *term.borrow();
         match begun.is_some() && cluster.check.passes(begun).await {
             true => Ok(()),

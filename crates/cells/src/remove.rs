@@ -1,7 +1,7 @@
 //! Removes a cell from the cluster permanently.
 //!
-//! The cell has recorded that it is draining, so it creates no database and accepts no move. A move that it accepted earlier has a
-//! row at its source. So the other cells are checked for unfinished moves first, and then the cell itself.
+//! The cell must be empty and draining, so that it accepts no new databases. A move that it accepted earlier may still be in flight,
+//! and is recorded at its source cell. So the other cells are checked for unfinished moves first, and then the cell itself.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::failures::refused;
 use crate::operations::Operations;
 use crate::rejoin::LOST_EPOCH;
 use crate::steps::Step;
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// The most database names that an error message lists.
 const NAMES_MAX: usize = 10;
@@ -31,7 +31,7 @@ impl Operations {
         self.check_rejoined()?;
         let _turn = self.lock_operations().await?;
         let refuse = |why: &str| Err(refused(format!("cell {cell} cannot be removed: {why}")));
-        let entry = self.removable(cell)?;
+        let entry = self.removable_entry(cell)?;
         match entry.state {
             CellState::Open => return refuse(&format!("run `tidemark cells drain {cell}` first")),
             CellState::Removed => {}
@@ -74,7 +74,7 @@ impl Operations {
         cell: CellId,
     ) -> Result<Vec<String>, Failure> {
         let _turn = self.lock_operations().await?;
-        let entry = self.removable(cell)?;
+        let entry = self.removable_entry(cell)?;
         if entry.state != CellState::Removed {
             if self.describe(cell).await.is_ok() {
                 return Err(refused(format!(
@@ -98,7 +98,7 @@ impl Operations {
             .await
     }
 
-    fn removable(&self, cell: CellId) -> Result<CellEntry, Failure> {
+    fn removable_entry(&self, cell: CellId) -> Result<CellEntry, Failure> {
         match cell {
             CellId::HOME => Err(refused("cell 0 is the home, which cannot be removed")),
             _ => self.entry_of(cell),
@@ -116,7 +116,7 @@ impl Operations {
         let (cluster, own) = (&self.cluster, self.cluster.own());
         cluster.await_writes(term).await?;
         let mut moves = moves::unfinished(&*cluster.voter).await?;
-        // The target of an open move needs nothing more from its source.
+        // A move whose target already serves the database does not block the removal of its source cell.
         moves.retain(|row| own == cell || (row.cell == cell && row.state != moves::RowState::Open));
         let moving = list_names(moves.iter().map(|row| row.name.as_str()));
         let mut obstacles =
@@ -126,7 +126,7 @@ impl Operations {
         }
         let held = list_names(cluster.catalogue()?.entries().map(|it| it.final_name()));
         obstacles.extend(held.map(|it| format!("it still has {it}")));
-        cluster.flush_outbox(Deadline::after(HOME_WAIT)).await?;
+        cluster.flush_outbox(Deadline::after(HOME_TIMEOUT)).await?;
         if !forget_history {
             let kept_ms = u64::try_from(cluster.config.history.as_millis()).unwrap_or(u64::MAX);
             let mut gone = cluster.cell.deletions().await?;

@@ -20,14 +20,14 @@ use tidemark_protocol::{Epoch, Failure, Position, Statement, Term};
 use crate::cluster::Cluster;
 use crate::evidence::EvidenceSet;
 use crate::failures::{not_serving, outdated, removed, replaced};
-use crate::waits::{HOME_WAIT, repeat};
+use crate::waits::{HOME_TIMEOUT, repeat};
 
 /// The key prefix of the setting that stores why this cell's data was found to be stale. The epoch follows the prefix.
 const OUTDATED: &str = "outdated/";
 /// The key prefix of the settings that store another cell's catalogue position at the end of the last move to it.
 const SEEN: &str = "seen/";
 
-/// Returns the statement that records another cell's catalogue position. A disk of that cell that is behind it is stale.
+/// Returns the statement that records another cell's catalogue position, to detect if that cell restarts from an old disk.
 pub fn note_seen(cell: CellId, catalogue: Position) -> Statement {
     set_setting(SEEN, cell, serde_json::json!(catalogue))
 }
@@ -77,13 +77,13 @@ impl Cluster {
     }
 
     /// Keeps querying the other cells and comparing their evidence. Restarts after each pause of the process.
-    pub(crate) async fn keep_checking(&self) {
+    pub(crate) async fn run_replacement_check(&self) {
         loop {
             self.check.begin();
             self.collected.send_replace(EvidenceSet::default());
             tokio::select! {
                 biased;
-                () = self.check.paused() => {}
+                () = self.check.wait_for_pause() => {}
                 () = self.poll_cells() => {}
                 () = repeat("compare this cell with what the others know of it", || self.compare()) => {}
             }
@@ -100,10 +100,10 @@ impl Cluster {
             && self.why_outdated(&answers).await?.is_some()
         {
             // Check again with the newest catalogue: a deposed leader's is stale too, and the one in memory may lag.
-            self.confirm(term, Deadline::after(HOME_WAIT)).await?;
+            self.confirm(term, Deadline::after(HOME_TIMEOUT)).await?;
             self.await_writes(term).await?;
             let reason = self.why_outdated(&answers).await?;
-            record = reason.map(|it| self.note_outdated(&it)).transpose()?;
+            record = reason.map(|it| self.mark_outdated(&it)).transpose()?;
         }
         if let Some(statements) = record {
             self.check.begin();
@@ -132,7 +132,7 @@ impl Cluster {
             if (evidence.is_removed || successor.is_some()) && self.is_current(evidence).await? {
                 // Removing a lost cell also sets a later epoch, so the removal takes precedence.
                 return Ok(Some(match successor.filter(|_| !evidence.is_removed) {
-                    Some(successor) => vec![self.note_successor(successor)],
+                    Some(successor) => vec![self.mark_replaced(successor)],
                     None => vec![set_cell(&CellEntry {
                         state: CellState::Removed,
                         ..self.cells()?.all.get(&own).ok_or_else(not_serving)?.clone()
@@ -154,26 +154,26 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Returns the statement that records that this cell has a successor, which is in `epoch`.
-    pub(crate) fn note_successor(&self, epoch: Epoch) -> Statement {
+    /// Returns the statement that records that this cell was replaced by a recovered one, which runs in `epoch`.
+    pub(crate) fn mark_replaced(&self, epoch: Epoch) -> Statement {
         settings::set_value(format!("{REPORTED}{}", self.own()), epoch.0.into())
     }
 
     /// Returns the statements that mark this cell's disks as stale. The mark holds until the cell is recovered.
-    fn note_outdated(&self, reason: &str) -> Result<Vec<Statement>, Failure> {
+    fn mark_outdated(&self, reason: &str) -> Result<Vec<Statement>, Failure> {
         let epoch = self.position()?.epoch;
         Ok(vec![
             set_setting(OUTDATED, epoch, reason),
-            self.note_successor(Epoch(epoch.0.saturating_add(1))),
+            self.mark_replaced(Epoch(epoch.0.saturating_add(1))),
         ])
     }
 
     /// Stops a stale home cell: it got a request from `cell`, but its catalogue is from before any cell joined.
-    async fn stop_before_cells(&self, term: Term, cell: CellId) -> Result<(), Failure> {
-        self.confirm(term, Deadline::after(HOME_WAIT)).await?;
+    async fn stop_stale_home(&self, term: Term, cell: CellId) -> Result<(), Failure> {
+        self.confirm(term, Deadline::after(HOME_TIMEOUT)).await?;
         self.await_writes(term).await?;
         if self.catalogue()?.cells().is_none() {
-            let statements = self.note_outdated(&format!("cell {cell} has joined since"))?;
+            let statements = self.mark_outdated(&format!("cell {cell} has joined since"))?;
             self.write_catalogue(term, statements).await?;
         }
         self.read_replaced().await

@@ -1,5 +1,5 @@
-//! The routes for other cells and for replicas. Only the leader answers, after it has confirmed its term. The
-//! exceptions are the two routes for evidence.
+//! The HTTP routes for other cells and for replicas. The leader serves them, after verifying that it still leads. Followers serve
+//! only the two evidence routes, with which a cell checks whether it was replaced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,9 @@ use crate::join::JOIN_PATH;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The timeout for reading a request's body.
-const REQUEST_WAIT: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for confirming leadership. The sender then tries another voter.
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Shared = State<(Arc<Cluster>, Arc<dyn Node>)>;
 
@@ -71,7 +71,7 @@ impl Cluster {
         A: Serialize,
         F: Future<Output = Result<A, Failure>>,
     {
-        let cell = meant_for(request.headers());
+        let cell = addressed_cell(request.headers());
         match self.read_request(request).await {
             Ok(question) => {
                 self.as_leader(term_of, cell, |term| work(term, question))
@@ -90,7 +90,7 @@ impl Cluster {
         if self.config.secret.admit(&head.headers).is_none() {
             return Err(unauthorized().into());
         }
-        let Ok(Ok(body)) = timeout(REQUEST_WAIT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
+        let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
             let text = "the request did not arrive whole";
             return Err(refusal(unavailable(text)).into());
         };
@@ -109,7 +109,7 @@ impl Cluster {
         if self.config.secret.admit_replica(headers).is_none() {
             return unauthorized();
         }
-        self.as_leader(Self::serving, meant_for(headers), |_| read)
+        self.as_leader(Self::serving, addressed_cell(headers), |_| read)
             .await
     }
 
@@ -131,7 +131,7 @@ impl Cluster {
         }
         if !self
             .voter
-            .confirm(term, Deadline::after(CONFIRM_WAIT))
+            .confirm(term, Deadline::after(CONFIRM_TIMEOUT))
             .await
         {
             return elsewhere();
@@ -143,7 +143,7 @@ impl Cluster {
     }
 }
 
-fn meant_for(headers: &HeaderMap) -> Option<CellId> {
+fn addressed_cell(headers: &HeaderMap) -> Option<CellId> {
     headers.get(headers::CELL)?.to_str().ok()?.parse().ok()
 }
 
@@ -185,8 +185,8 @@ async fn name(
             return Err(unavailable(text));
         }
         match (asked.local, asked.deleted) {
-            (true, _) => cluster.here(name.parse().ok()).await,
-            (false, true) => cluster.last_whereabouts(name.parse().ok()).await,
+            (true, _) => cluster.find_local(name.parse().ok()).await,
+            (false, true) => cluster.locate_deleted(name.parse().ok()).await,
             (false, false) => cluster.whereabouts(&*node, &name).await,
         }
     };
@@ -204,7 +204,7 @@ async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
 
 async fn home(State((cluster, _)): Shared, request: Request) -> Response {
     let answer = |term, message| cluster.answer(term, message);
-    cluster.serve(Cluster::leading, request, answer).await
+    cluster.serve(Cluster::leader_term, request, answer).await
 }
 
 async fn evidence(State((cluster, _)): Shared, request: Request) -> Response {

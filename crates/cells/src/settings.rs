@@ -1,10 +1,9 @@
-//! The cluster settings: the list of cells and the revoked tokens.
+//! Distributes the cluster settings: the list of cells and the revoked tokens.
 //!
-//! The home's catalogue has the original. Each other cell's leader polls the home, one request at a time, and copies what differs
-//! into its own catalogue. Its voters and replicas get it from there.
+//! The home cell's catalogue is authoritative. Each other cell's leader long-polls it, and copies changes into its own catalogue.
 //!
-//! A leader reports its voters whenever they differ from the list. So a late report is corrected by the next. A copy never drops a
-//! cell or an unexpired revocation: a restored home gets them back with the reports.
+//! In turn, a leader reports its cell's voters whenever they differ from the list, which also corrects a delayed report. A cell never
+//! drops a listed cell or an unexpired revocation, so its reports can restore what the home cell lost in a recovery.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,14 +24,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cluster::Cluster;
 use crate::failures::{refused, replaced, unavailable};
 use crate::home_requests::{HomeRequest, Report, Reported};
-use crate::waits::HOME_WAIT;
+use crate::waits::HOME_TIMEOUT;
 
 /// How long a long poll waits for a new version of the settings.
-const POLL_WAIT: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often this cell's members are compared with its entry in the list of cells.
-const COMPARE_EVERY: Duration = Duration::from_millis(500);
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between reports to an older home cell, which does not store all their fields.
-const REPORT_AGAIN: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Returns the settings as this voter's catalogue has them.
@@ -65,7 +64,7 @@ impl Cluster {
             biased;
             _ = stopping.wait_for(|stops| *stops) => false,
             _ = term.wait_for(Option::is_none) => false,
-            _ = timeout(POLL_WAIT, changed) => true,
+            _ = timeout(POLL_TIMEOUT, changed) => true,
         }
     }
 
@@ -85,7 +84,7 @@ impl Cluster {
     /// Copies the settings that follow the version `after`, and returns their version.
     async fn copy_settings(&self, term: Term, after: &str) -> Result<String, Failure> {
         let path = format!("{SETTINGS_PATH}?after={after}");
-        let deadline = Deadline::after(POLL_WAIT + HOME_WAIT);
+        let deadline = Deadline::after(POLL_TIMEOUT + HOME_TIMEOUT);
         let home: ClusterSettings = self.directory.get(CellId::HOME, &path, deadline).await?;
         let (own, known) = (self.settings()?, self.cells()?);
         // `--home` may still name a voter from before the home's recovery.
@@ -145,13 +144,13 @@ impl Cluster {
                     ..entry.clone()
                 })
             {
-                let pause = Deadline::after(REPORT_AGAIN);
+                let pause = Deadline::after(REPORT_INTERVAL);
                 while !pause.has_passed() && self.own_entry()? == entry {
-                    sleep(COMPARE_EVERY).await;
+                    sleep(COMPARE_INTERVAL).await;
                 }
             }
         }
-        sleep(COMPARE_EVERY).await;
+        sleep(COMPARE_INTERVAL).await;
         Ok(())
     }
 
@@ -162,17 +161,17 @@ impl Cluster {
             revoked: self.catalogue()?.revoked().collect(),
         });
         let answer: Reported = self
-            .call_home(term, report, Deadline::after(HOME_WAIT))
+            .call_home(term, report, Deadline::after(HOME_TIMEOUT))
             .await?;
         if let Some(epoch) = answer.replaced_in {
-            let statements = vec![self.note_successor(epoch)];
+            let statements = vec![self.mark_replaced(epoch)];
             self.write_catalogue(term, statements).await?;
             return Err(replaced(self.own()));
         }
         Ok(())
     }
 
-    /// Describes this cell. Its region stays as long as a voter is there, so that an election does not change placement.
+    /// Builds this cell's entry in the list of cells. Its region is kept while any voter is there, so elections do not change it.
     pub(crate) fn own_entry(&self) -> Result<CellEntry, Failure> {
         let (id, cells, voters) = (self.own(), self.directory.cells(), self.cell.voters()?);
         let listed = cells.as_ref().and_then(|cells| cells.all.get(&id));
@@ -191,7 +190,7 @@ impl Cluster {
         })
     }
 
-    /// Records a report, at the home.
+    /// Stores a cell's report of its voters and revoked tokens. Runs at the home cell.
     pub(crate) async fn record_report(
         &self,
         term: Term,
@@ -253,7 +252,7 @@ impl Cluster {
         term: Term,
     ) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
         let busy = "the home is busy with a cell that joins";
-        let guard = timeout(HOME_WAIT, self.changing.lock()).await;
+        let guard = timeout(HOME_TIMEOUT, self.cells_lock.lock()).await;
         let guard = guard.map_err(|_| unavailable(busy))?;
         // An earlier holder of the lock may have been cancelled while its write was in flight.
         self.await_writes(term).await?;

@@ -51,9 +51,9 @@ impl Description {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Drain {
     pub cell: CellId,
-    /// The target region. The default is as for a new database: that of its hint, of this cell, or of the lowest cell.
+    /// The target region. Defaults to each database's location hint, then this cell's region, then the lowest-numbered cell's.
     pub to: Option<Region>,
-    /// [`DrainProgress::after`](crate::DrainProgress::after) of the round before. The first round has none, and closes the cell.
+    /// [`DrainProgress::after`](crate::DrainProgress::after) of the round before. The first round has none, and marks the cell as draining.
     pub after: Option<u64>,
 }
 
@@ -91,6 +91,6 @@ pub(crate) enum Action {
     },
     /// Undoes a move whose target was lost. The database then counts as deleted in the source cell.
     UndoMove,
-    /// Deletes the copy as one that was given away. Its history stays.
+    /// Deletes a stale copy of a database that has moved to another cell. Its history is kept.
     GiveUp(MoveEnd),
 }

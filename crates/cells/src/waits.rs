@@ -7,18 +7,18 @@ use tidemark_protocol::Failure;
 use tokio::time::sleep;
 
 /// How long a request waits for the home. An election there usually takes less.
-pub(crate) const HOME_WAIT: Duration = Duration::from_secs(4);
+pub(crate) const HOME_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The evidence timeout for a cell that is unresponsive or in an election. A refused connection fails at once.
-pub(crate) const ROUND_WAIT: Duration = Duration::from_secs(3);
+/// The timeout for asking another cell whether this cell was replaced.
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The longest time until a running voter gets another cell's new evidence: a polling round, the pause, a slow response.
-pub(crate) const PROPAGATION_WAIT: Duration =
-    ROUND_WAIT.saturating_add(PAUSE_MAX.saturating_mul(4));
+/// The longest time until a running voter notices that its cell was replaced: one poll, the pause, and a slow response.
+pub(crate) const PROPAGATION_DELAY: Duration =
+    ROUND_TIMEOUT.saturating_add(PAUSE_MAX.saturating_mul(4));
 
 /// Runs `step` in an endless loop. Backs off after a failure, and logs the first of consecutive failures.
 pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(

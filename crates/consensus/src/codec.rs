@@ -1,9 +1,8 @@
-//! The encoding of votes, log ids, payloads and memberships, in the log's records and in the voters' messages.
+//! The binary encoding of votes, log ids, payloads and memberships, in the Raft log and in messages between voters.
 //!
-//! The codec is our own, because no derived format is stable across the versions of a library. The byte tables are in
-//! `docs/internals/formats/log.md`. An entry's log id is stored beside its payload, so the payload omits it.
+//! It is written by hand so that a library upgrade cannot change it. The layout is in `docs/internals/formats/log.md`.
 //!
-//! Trap: input that is cut short must fail with `UnexpectedEof`, and damaged input with any other kind.
+//! Decoders must report truncated input as `UnexpectedEof`, and corrupt input as any other error kind.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +20,7 @@ use crate::types::{CellPayload, CellVote, CommittedLeaderId, LogId, Membership};
 
 /// Version of everything in this file. Written once per log, in [`LogIdentity`].
 const VERSION: u16 = 1;
-/// The version of a log that may have deltas. Version 2 marks a reused segment, whose `LogIdentity` still has version 1.
+/// The format version of a log that may have delta-encoded entries. Version 2 is taken: it marks a reused segment file.
 const VERSION_DELTAS: u16 = 3;
 const IDENTITY_MAGIC: [u8; 4] = *b"TMLG";
 
@@ -121,7 +120,7 @@ impl Decode for LogIdentity {
                 "log has version {version}, this build reads {VERSION} and {VERSION_DELTAS}"
             )));
         }
-        no_flags(&mut r)?;
+        reject_flags(&mut r)?;
         Ok(Self {
             node: NodeId(u64::from_le_bytes(take(&mut r)?)),
             has_deltas: version == VERSION_DELTAS,
@@ -320,7 +319,7 @@ pub(crate) fn take<const N: usize>(r: &mut impl Read) -> io::Result<[u8; N]> {
 }
 
 /// Refuses flags: none are known to this version.
-pub(crate) fn no_flags(r: &mut impl Read) -> io::Result<()> {
+pub(crate) fn reject_flags(r: &mut impl Read) -> io::Result<()> {
     match u16::from_le_bytes(take(r)?) {
         0 => Ok(()),
         got => Err(damaged(format!("flags {got:04x} are not known"))),

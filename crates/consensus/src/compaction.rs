@@ -12,30 +12,29 @@ use crate::types::{Cell, LogId};
 use crate::{Consensus, LogIndex, WaitError};
 
 /// Pause before a persist is requested again. openraft ignores the request while an earlier persist runs.
-const PERSIST_AGAIN: Duration = Duration::from_millis(100);
+const PERSIST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a leader waits for lagging voters before it erases the log. Afterwards they need a Raft snapshot.
-const FOLLOWERS_WAIT: Duration = Duration::from_secs(5);
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for the flush that follows a purge.
-const FLUSH_WAIT: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which durable entries a purge leaves in the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keep {
-    ForOthers,
+    ForFollowers,
     /// Only the entries after this index.
     After(u64),
 }
 
 impl Consensus {
-    /// Makes everything applied so far durable without the log, then purges the log. Returns the last durable entry.
-    /// Disk space is freed by whole segments.
+    /// Persists the state machine, then purges the Raft log in whole segments. Returns the index of the last persisted entry.
     ///
-    /// A cell with one voter keeps no entries. A larger one keeps [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and
-    /// its leader also keeps what some voter lacks. But it never keeps more than
-    /// [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) for others, nor more than a quarter of the free space: a dead voter
-    /// must not fill the other voters' disks.
+    /// A single voter keeps no persisted entries. With several voters, each keeps
+    /// [`log_entries_kept`](crate::ConsensusConfig::log_entries_kept), and the leader also keeps the entries that a follower lacks.
+    /// These are limited to [`log_bytes_kept`](crate::ConsensusConfig::log_bytes_kept) and a quarter of the free space, so that a
+    /// dead voter cannot fill the others' disks.
     pub async fn snapshot(&self, within: Duration) -> Result<Option<LogIndex>, WaitError> {
-        self.compact(Keep::ForOthers, within).await
+        self.compact(Keep::ForFollowers, within).await
     }
 
     /// Like [`Consensus::snapshot`], but keeps no entries for other voters. So this node never again sends an entry that it has
@@ -62,7 +61,7 @@ impl Consensus {
                     .all(has_last)
             };
             // Ignore a timeout: an unreachable voter must not block the erasure.
-            let _ = timeout(FOLLOWERS_WAIT, inner.wait_for(is_sent)).await;
+            let _ = timeout(FOLLOWERS_TIMEOUT, inner.wait_for(is_sent)).await;
             let applied = timeout(
                 within,
                 inner.wait_for(|metrics| has_last(&metrics.last_applied)),
@@ -70,9 +69,9 @@ impl Consensus {
             applied.await.map_err(|_| late(within))??;
             self.compact(Keep::After(last), within).await?;
         }
-        match poll_until(FLUSH_WAIT, || inner.log.is_erased_before(offset)).await {
+        match poll_until(FLUSH_TIMEOUT, || inner.log.is_erased_before(offset)).await {
             true => Ok(()),
-            false => Err(late(FLUSH_WAIT)),
+            false => Err(late(FLUSH_TIMEOUT)),
         }
     }
 
@@ -80,7 +79,7 @@ impl Consensus {
         let inner = &*self.inner;
         let take = async {
             let _one_at_a_time = inner.snapshot.lock().await;
-            // Purge first as well: an earlier persist may have finished after its caller timed out, and this one may too.
+            // Also purge before persisting. Otherwise the log would never shrink if every persist outlasted the timeout.
             inner.begin_purge(keep).await?;
             inner.persist().await?;
             inner.purge(keep).await?;
@@ -101,7 +100,7 @@ impl Inner {
     /// Has openraft build a snapshot: the state machine persists, and the file `applied` records it.
     async fn persist(&self) -> Result<(), WaitError> {
         let index = |log_id: Option<LogId>| log_id.map(|log_id| LogIndex(log_id.index));
-        let committed = self.in_state(|state| state.local_committed().copied());
+        let committed = self.inspect_state(|state| state.local_committed().copied());
         if index(committed.await?) <= index(self.metrics().snapshot) {
             return Ok(());
         }
@@ -116,7 +115,7 @@ impl Inner {
                 ended = persists.wait_for(|persists| persists.ended > begun) => {
                     break ended.map_err(|_closed| WaitError::Stopped)?.result.clone();
                 }
-                () = tokio::time::sleep(PERSIST_AGAIN) => {}
+                () = tokio::time::sleep(PERSIST_RETRY_DELAY) => {}
             }
         };
         let durable = result.map_err(|reason| WaitError::Persist {
@@ -134,7 +133,7 @@ impl Inner {
 
     /// Starts a purge, and returns the index of the last entry that it will remove.
     async fn begin_purge(&self, keep: Keep) -> Result<Option<u64>, WaitError> {
-        let Some(upto) = self.purgeable(keep, &self.metrics()) else {
+        let Some(upto) = self.last_purgeable(keep, &self.metrics()) else {
             return Ok(None);
         };
         self.purge_mark.begin(upto);
@@ -143,7 +142,7 @@ impl Inner {
     }
 
     /// Returns the last entry that this node need not keep, for itself or for others.
-    fn purgeable(&self, keep: Keep, metrics: &RaftMetrics<Cell>) -> Option<u64> {
+    fn last_purgeable(&self, keep: Keep, metrics: &RaftMetrics<Cell>) -> Option<u64> {
         let durable = metrics.snapshot?.index;
         if let Keep::After(index) = keep {
             return Some(durable.min(index));

@@ -88,7 +88,7 @@ impl ConsensusConfig {
         self.directory.join(LOG)
     }
 
-    /// Returns the path of the file that records what is durable without the log.
+    /// Returns the path of the file that records up to which log entry the state machine is persisted.
     pub(crate) fn applied_path(&self) -> DiskPath {
         self.directory.join(APPLIED)
     }

@@ -25,7 +25,7 @@ impl Consensus {
                 .map(|at| at.into_inner().elapsed());
         }
         metrics.current_leader?;
-        let seen = self.inner.in_state(|state| state.vote_last_modified());
+        let seen = self.inner.inspect_state(|state| state.vote_last_modified());
         Some(seen.await.ok()??.elapsed())
     }
 

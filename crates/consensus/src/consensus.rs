@@ -22,7 +22,7 @@ use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
-use crate::state_machine::adapter::{MachineAdapter, Persists};
+use crate::state_machine::adapter::{MachineAdapter, PersistProgress};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
 use crate::transfer_pause::ProposalHold;
 use crate::types::Cell;
@@ -61,7 +61,7 @@ pub(crate) struct Inner {
     pub(crate) log: LogStore,
     pub(crate) disk: Disk,
     pub(crate) space: SpaceGuard,
-    /// The runtime for tasks that a proposal starts. Proposals come from threads outside it.
+    /// The Tokio runtime for tasks that a proposal spawns. Needed because proposals come from non-Tokio threads.
     pub(crate) runtime: Handle,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fence: Fence,
@@ -77,8 +77,8 @@ pub(crate) struct Inner {
     pub(crate) own_command: OwnCommand,
     /// The payload kinds that each member is known to support.
     pub(crate) supported_kinds: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
-    /// The number of the last chunked command. A single entry is submitted under the read lock, and contiguous chunks
-    /// under the write lock.
+    /// Keeps a large command's chunks contiguous in the log: they are submitted under the write lock, and single entries under the
+    /// read lock. The value is the number of the last chunked command.
     pub(crate) submit_lock: parking_lot::RwLock<u64>,
     pub(crate) failure: Failure,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -92,7 +92,7 @@ pub(crate) struct Inner {
     pub(crate) changing: Mutex<()>,
     /// Held while a snapshot is built.
     pub(crate) snapshot: Mutex<()>,
-    pub(crate) persists: watch::Sender<Persists>,
+    pub(crate) persists: watch::Sender<PersistProgress>,
     pub(crate) receiver: SnapshotReceiver,
     pub(crate) stopping: CancellationToken,
     pub(crate) tasks: Tasks,
@@ -129,7 +129,7 @@ impl Consensus {
 impl Inner {
     /// Runs `inspect` on openraft's internal state, which is newer than the metrics. Unlike `with_raft_state`, this logs no error if the
     /// caller was cancelled meanwhile.
-    pub(crate) async fn in_state<T: Send + 'static>(
+    pub(crate) async fn inspect_state<T: Send + 'static>(
         &self,
         inspect: impl FnOnce(&RaftState<Cell>) -> T + Send + 'static,
     ) -> Result<T, WaitError> {

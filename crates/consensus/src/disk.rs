@@ -16,7 +16,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Runs a job that blocks, outside the runtime.
+    /// Runs a blocking job on a thread that is not a Tokio worker.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,

@@ -16,7 +16,7 @@ use crate::types::CellEntry;
 /// A follower checks its free space again after accepting this many bytes.
 const CHECK_EVERY_BYTES: u64 = 512 << 10;
 /// The disk overhead of an entry, besides its command.
-const ENTRY_BYTES: u64 = 128;
+const ENTRY_OVERHEAD: u64 = 128;
 
 /// A follower's state between two checks of its free disk space.
 #[derive(Debug)]
@@ -58,16 +58,16 @@ impl Consensus {
         self.inner.space.measure()
     }
 
-    /// Returns the free space to report to the leader. A follower that has refused entries reports none until its log advances: even
-    /// a small write must wait for those entries, or for the snapshot that replaces them.
+    /// Returns the free disk space to report to the leader. After refusing entries for lack of space, a follower reports zero until
+    /// its log advances, because it cannot accept even a small write before those entries.
     pub fn disk_space_for_leader(&self) -> Space {
         let (space, log_end) = (self.disk_space(), self.log_end());
         if *self.inner.space.refused_at.lock() == Some(log_end) {
             return space.after(u64::MAX);
         }
-        // Subtract the history's queue, which may be written before the next entries arrive. It leaves the safety margin free.
+        // Subtract the bytes queued for the history, which may be written first. The history never uses the safety margin.
         let queued = self.inner.budget.history_queue_bytes.used() as u64;
-        space.after(queued.min(space.for_growth()))
+        space.after(queued.min(space.free_for_growth()))
     }
 
     fn log_end(&self) -> u64 {
@@ -82,11 +82,11 @@ impl Consensus {
         let is_held = |entry: &&CellEntry| self.inner.log.has(&entry.log_id);
         for entry in entries.iter().skip_while(is_held) {
             if let EntryPayload::Normal(proposal) = &entry.payload {
-                own += ENTRY_BYTES + 2 * proposal.bytes() as u64;
-                later = later.max(proposal.later_disk_bytes());
+                own += ENTRY_OVERHEAD + 2 * proposal.bytes() as u64;
+                later = later.max(proposal.remaining_disk_bytes());
             }
         }
-        // Always accept a new leader's blank entry. After a restart, only its commit shows that earlier ones are applied.
+        // Always accept entries without commands. A restarted voter needs a new leader's blank entry to find the commit index.
         if own == 0 {
             return true;
         }
@@ -94,7 +94,7 @@ impl Consensus {
         if guard.credit.fetch_update(Relaxed, Relaxed, fits).is_ok() {
             return true;
         }
-        let room = self.disk_space().for_log();
+        let room = self.disk_space().free_for_log();
         let left = fits(room);
         let credit = left.map_or(0, |left| left.min(CHECK_EVERY_BYTES));
         guard.credit.store(credit, Relaxed);

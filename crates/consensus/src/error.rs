@@ -41,7 +41,7 @@ pub enum ConsensusError {
     Gap {
         /// Last entry purged from the log.
         purged: Option<LogIndex>,
-        /// Last entry known to be durable without the log.
+        /// The last entry that the state machine has persisted.
         durable: Option<LogIndex>,
     },
     /// Consensus failed while running. The process must exit and recover from the log.
@@ -78,7 +78,7 @@ pub enum WaitError {
         action: &'static str,
         waited: Duration,
     },
-    /// The state machine could not make everything durable. Nothing is lost: the log keeps it.
+    /// The state machine failed to persist. Nothing is lost, because the Raft log keeps the entries.
     #[error("the machine did not persist: {reason}")]
     Persist { reason: String },
     /// Consensus has stopped on this node.

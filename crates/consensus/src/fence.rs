@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_protocol::Term;
 
-/// Checks whether work that began in a term may still be proposed.
+/// The newest term that this node has seen. Proposals from an older term are rejected.
 ///
-/// `save_vote` closes it before the vote is on disk, and so before any entry of the newer leader is stored or applied. That is the
-/// earliest ordered sign of a lost leadership. The fence only saves work by refusing early. What keeps a stale transaction from
-/// taking effect is the check of its base position in [`crate::Machine::apply`].
+/// `save_vote` updates it before the vote is on disk, and so before any entry of a new leader is stored or applied. Rejecting early
+/// only saves work. Safety comes from [`crate::Machine::apply`], which checks that a transaction builds on its database's position.
 #[derive(Clone, Debug, Default)]
 pub struct Fence {
     newest: Arc<AtomicU64>,

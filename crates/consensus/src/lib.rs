@@ -21,7 +21,7 @@
 //!
 //! Invariants:
 //!
-//! - A term names one leadership of one process: a leader that restarts must be elected again.
+//! - A leader that restarts must be elected again, so no term spans two runs of a process.
 //! - Every proposal has exactly one outcome. `Refused` and `Committed` are certain. Everything else is `Unknown`, and
 //!   this crate never proposes it again.
 //! - A failed write or fsync of the log is final, and so is a failed `apply`. [`Consensus::failed`] resolves, and the
@@ -35,7 +35,7 @@
 //!
 //! | folder | holds |
 //! |---|---|
-//! | `request_table` | the committed requests of a database, so that a retry counts once |
+//! | `request_table` | the committed requests of a database, to deduplicate retries |
 //! | `proposal`, `membership`, `offline` | proposing; changing members and the leader; the files of a stopped voter |
 //! | `rpc` | the messages between voters |
 //! | `state_machine`, `log` | applying and snapshots; the log on disk |

@@ -24,7 +24,7 @@ use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
 use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::network::Network;
-use crate::state_machine::adapter::{MachineAdapter, Persists, Signals};
+use crate::state_machine::adapter::{MachineAdapter, PersistProgress, Signals};
 use crate::state_machine::applied::Applied;
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
 use crate::transfer_pause::ProposalHold;
@@ -35,10 +35,10 @@ use crate::{
 };
 
 impl Consensus {
-    /// Recovers this node from its log, then takes part in the cell.
+    /// Recovers this node from its Raft log, and starts Raft. Committed entries that were not persisted are applied before it returns.
     ///
-    /// Before it returns, it applies the committed entries that only the log has. A cell's only voter leads after two fsyncs: wait
-    /// for [`Consensus::leadership`]. With an empty log the node waits for [`Consensus::initialize`], or for a leader that adds it.
+    /// It does not wait for an election: watch [`Consensus::leadership`] for that. A node with an empty log stays idle until
+    /// [`Consensus::initialize`] is called or a leader adds it.
     pub async fn start(
         config: ConsensusConfig,
         disk: Disk,
@@ -70,7 +70,7 @@ impl Consensus {
         let failure = Failure::default();
         let (log, applied) = open(&config, &disk, &fence, &failure).await?;
         let (applied_term, applied_terms) = watch::channel(Term(0));
-        let persists = watch::Sender::new(Persists::default());
+        let persists = watch::Sender::new(PersistProgress::default());
         let stopping = CancellationToken::new();
         let own_command = OwnCommand::default();
         let state_machine = MachineAdapter::new(
@@ -99,7 +99,7 @@ impl Consensus {
             raft_config,
             network,
             log.clone(),
-            state_machine.reading_from(log.clone()),
+            state_machine.with_log(log.clone()),
         )
         .await;
         let raft = raft.map_err(|error| match error {
@@ -287,7 +287,7 @@ async fn open(
             return Err(ConsensusError::Gap { purged, durable });
         }
         if let Some(durable) = applied.last {
-            let cut = log.cut_off_against(durable);
+            let cut = log.truncate_conflicting(durable);
             cut.map_err(|source| ConsensusError::Log {
                 path: options.directory.clone(),
                 source,

@@ -2,10 +2,9 @@
 
 use tidemark_protocol::Incarnation;
 
-/// The address of a node of the cell, and the incarnation of its data directory.
+/// The address of a node of the cell, and its incarnation: the random id of its data directory.
 ///
-/// The same id under another incarnation is another node, without the first one's votes or log. Each refuses messages that are meant
-/// for the other.
+/// A node whose directory was recreated has lost its votes and log, so it rejects messages addressed to its old incarnation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     /// Base URL at which the other members reach this node.

@@ -1,10 +1,7 @@
-//! Pauses the state machine between two batches of entries, for the last step of a repair.
+//! Pauses the state machine while a corrupt database copy is replaced, so that the new copy misses no committed entry.
 //!
-//! Nothing is added to the damaged copy meanwhile, so the new one misses no committed entry: those are applied afterwards.
-//! Appends, heartbeats and votes continue.
-//!
-//! A pause ends early in two cases. This node is elected, and has to apply the log before it can serve. Or so many entries
-//! wait that openraft would soon block on its state machine and answer no message.
+//! Appends, heartbeats and votes continue. The pause ends early if this node becomes leader, which must apply the log to serve. It
+//! also ends if so many entries are waiting that openraft would soon block.
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState, alias};
@@ -47,7 +44,7 @@ impl Consensus {
                 Box::pin(async move {
                     tokio::select! {
                         _ = resumed => {}
-                        () = must_resume(metrics) => {}
+                        () = wait_until_must_resume(metrics) => {}
                         () = stopping.cancelled() => {}
                     }
                 })
@@ -60,7 +57,7 @@ impl Consensus {
 }
 
 /// Resolves when the state machine must resume applying.
-async fn must_resume(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
+async fn wait_until_must_resume(mut metrics: alias::WatchReceiverOf<Cell, RaftMetrics<Cell>>) {
     loop {
         {
             let now = metrics.borrow_watched();

@@ -39,7 +39,7 @@ pub fn transaction(seq: u64, pages: u32) -> Transaction {
     builder.finish(header, b"").unwrap()
 }
 
-/// Closes the fence for earlier terms, as if a `newer` one had become known.
+/// Makes consensus reject proposals of earlier terms, as if it had seen the term `newer`.
 pub fn close_fence(consensus: &Consensus, newer: Term) {
     consensus.fence().observe(newer);
 }

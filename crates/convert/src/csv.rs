@@ -1,11 +1,11 @@
 //! Converts CSV to SQL.
 //!
-//! 1. [`layout`] finds the table in the file.
-//! 2. [`column_stats`] infers types from all cells, and [`header`] gives them their columns.
-//! 3. [`value`] writes each cell for its column.
+//! 1. [`layout`] detects the delimiter, the header line and any footer.
+//! 2. [`column_stats`] infers each column's type, and [`header`] maps the header's names to table columns.
+//! 3. [`value`] converts each cell to a SQL value of its column's type.
 //!
-//! Whatever is guessed or left out gets a note. A row with a different number of cells than the header, or a word where numbers
-//! belong, fails the import.
+//! Every guess and every skipped line is reported to the user. The import fails if a row has the wrong number of cells, or text in a
+//! numeric column.
 
 mod column_stats;
 mod header;
@@ -63,8 +63,8 @@ pub(super) fn write(
             .context("there is no header: the file is empty");
     };
     let sheet = Sheet::new(text, &layout, (name, known), options)?;
-    let surveys = sheet.survey(script)?;
-    // Our export ends every line. Skip CRLF files, as spreadsheets often omit the final line ending.
+    let surveys = sheet.collect_stats(script)?;
+    // A missing final newline suggests truncation, except in CRLF files: spreadsheets often omit it.
     if text.contains('\n') && !text.ends_with('\n') && !text.contains('\r') {
         let note =
             "the last line has no line end: if the file was cut off, its last row is incomplete";
@@ -81,7 +81,7 @@ pub(super) fn write(
         let Some(column) = column else { continue };
         survey.check(column, options)?;
         let is_new_text = known.is_none() && column.affinity == Affinity::Text;
-        let remarks = match survey.why_text(options).filter(|_| is_new_text) {
+        let remarks = match survey.explain_text_type(options).filter(|_| is_new_text) {
             Some(why) => vec![why],
             None => survey.remarks(column, layout.delimiter(), options),
         };
@@ -165,7 +165,7 @@ impl<'s> Sheet<'s> {
                 && b",\t".contains(&layout.delimiter())
                 && table.columns.iter().map(|column| &column.name).eq(&names)
         });
-        // Spreadsheets leave empty rows that mean nothing. In our export they are rows of NULLs.
+        // Empty rows from a spreadsheet are noise, but in a file from `tidemark export` they are rows of NULLs.
         let allows_null = |column: &Column| !column.is_required && !column.is_key;
         let keeps_empty_rows = match options.empty_rows {
             Some(what) => what == EmptyRows::Keep,
@@ -182,7 +182,7 @@ impl<'s> Sheet<'s> {
         })
     }
 
-    /// In one of our exports, marks the untyped columns that have only numbers. Other untyped columns get text.
+    /// For a file from `tidemark export`, makes untyped columns that hold only numbers import as numbers, not text.
     fn restore_numbers(&self, columns: &mut [Option<Column>]) -> anyhow::Result<()> {
         if !self.is_export || self.options.decimal_comma {
             return Ok(());
@@ -198,7 +198,7 @@ impl<'s> Sheet<'s> {
         while !untyped.is_empty()
             && let Some(row) = rows.next()
         {
-            let Some(Row { cells, .. }) = self.fit(row?)? else {
+            let Some(Row { cells, .. }) = self.normalize_row(row?)? else {
                 continue;
             };
             untyped.retain(|(index, _)| {
@@ -219,7 +219,7 @@ impl<'s> Sheet<'s> {
                     .as_ref()
                     .is_some_and(|column| column.affinity.is_numeric())
         });
-        // Python can quote all but numbers, and then writes `""` for a missing one.
+        // Python's csv module can quote everything except numbers. In such a file `""` may be a missing number, not text.
         let first = &self.layout.first.cells;
         let quotes_all_texts = first
             .iter()
@@ -235,18 +235,21 @@ impl<'s> Sheet<'s> {
             let may_be_rowid = column.is_key && column.affinity == Affinity::Integer;
             let keeps = keeps && !may_be_rowid;
             column.keeps_empty_texts = keeps && self.options.null.as_deref() != Some("");
-            column.keeps_quoted_words = keeps && self.is_export && column.affinity.reads_words();
+            column.keeps_quoted_words =
+                keeps && self.is_export && column.affinity.parses_number_words();
         }
     }
 
     /// Scans all cells to infer column types, and reports rows that may not be data, such as totals.
-    fn survey(&self, script: &mut Script) -> anyhow::Result<Vec<ColumnStats>> {
+    fn collect_stats(&self, script: &mut Script) -> anyhow::Result<Vec<ColumnStats>> {
         let mut surveys = vec![ColumnStats::default(); self.names.len()];
         let (mut empty, mut repeated, mut last) = (0, None, None);
         for row in self.layout.rows() {
             let row = row?;
             empty += u64::from(self.is_empty_row(&row));
-            let Some(row) = self.fit(row)? else { continue };
+            let Some(row) = self.normalize_row(row)? else {
+                continue;
+            };
             for (survey, cell) in surveys.iter_mut().zip(&row.cells) {
                 survey.observe(cell, row.line, self.options);
             }
@@ -291,7 +294,9 @@ impl<'s> Sheet<'s> {
     ) -> anyhow::Result<u64> {
         let mut insert = Insert::new(table);
         for row in self.layout.rows() {
-            let Some(row) = self.fit(row?)? else { continue };
+            let Some(row) = self.normalize_row(row?)? else {
+                continue;
+            };
             for (place, (cell, column)) in (1..).zip(row.cells.iter().zip(columns)) {
                 if let Some(column) = column
                     && !value::takes_default(cell, column, self.options)
@@ -317,7 +322,7 @@ impl<'s> Sheet<'s> {
     }
 
     /// Returns the row with one cell for each name, or `None` if it is skipped.
-    fn fit(&self, mut row: Row<'s>) -> anyhow::Result<Option<Row<'s>>> {
+    fn normalize_row(&self, mut row: Row<'s>) -> anyhow::Result<Option<Row<'s>>> {
         if row.is_blank() && !(self.keeps_empty_rows && self.is_empty_row(&row)) {
             return Ok(None);
         }

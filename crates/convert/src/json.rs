@@ -106,7 +106,7 @@ fn columns_of<'t>(
 ) -> anyhow::Result<Vec<Option<&'t Column>>> {
     let mut seen = HashSet::new();
     let column = |name: &String| {
-        let column = table.settable(name, script)?;
+        let column = table.writable_column(name, script)?;
         if column.is_some_and(|column| !seen.insert(&column.name)) {
             bail!("the object has two values for the column \"{name}\"");
         }
@@ -242,7 +242,7 @@ impl<'t> Field<'t> {
     fn write(&self, affinity: Affinity, may_round: bool, out: &mut Vec<u8>) -> anyhow::Result<()> {
         match self {
             Self::Null => out.extend_from_slice(b"NULL"),
-            // SQLite would keep only 15 digits in the text.
+            // Quote a number for a TEXT column, because SQLite's own conversion to text keeps only 15 digits.
             Self::Number(number) if affinity == Affinity::Text => quote(out, number.text),
             Self::Number(number) if affinity.is_numeric() || number.is_whole() => {
                 number.write(affinity, may_round, out)?

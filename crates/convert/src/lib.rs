@@ -1,11 +1,11 @@
-//! Converts files to SQL and back. Imports and exports always travel as SQL.
+//! Converts files to SQL and back. Imports and exports are always transferred as SQL, whatever the file's format.
 //!
 //! ```text
 //! to_sql:    CSV, JSON, a SQLite file or SQL → Script (SQL in a temporary file)
 //! from_sql:  SQL → a SQLite file → CSV or JSON
 //! ```
 //!
-//! A script records the source line of each of its lines, so that an error can name a place in the user's file.
+//! Each line of generated SQL is mapped to its input line, so that an error can point into the user's file.
 
 mod csv;
 mod encoding;
@@ -30,7 +30,7 @@ pub use self::from_sql::from_sql;
 pub use self::row_writer::{RowFormat, RowWriter};
 pub use self::script::ScriptFile;
 pub use self::source::{Source, to_sql};
-pub use self::sql::{has_lone_cr, line_end_warning, with_line_feeds};
+pub use self::sql::{convert_cr_to_lf, has_lone_cr, line_end_warning};
 pub use self::table::Table;
 
 /// What a file holds.
@@ -60,7 +60,7 @@ impl Format {
     }
 }
 
-/// `1 row`, `2 rows`.
+/// Formats a count with its noun: `1 row`, `2 rows`.
 pub fn counted(count: u64, of: &str) -> String {
     match count {
         1 => format!("1 {of}"),

@@ -29,12 +29,12 @@ impl<'t> Number<'t> {
         if !matches!(text.as_bytes(), [b'0'..=b'9' | b'.' | b'-' | b'+', ..]) {
             return None;
         }
-        let (digits, exponent) = split(unsigned(text), &['e', 'E']);
+        let (digits, exponent) = split(strip_sign(text), &['e', 'E']);
         let (whole, fraction) = split(digits, &['.']);
         let parts = [whole, fraction.unwrap_or_default()];
         let is_number = parts != ["", ""]
             && parts.iter().all(|part| part.is_empty() || is_digits(part))
-            && exponent.is_none_or(|exponent| is_digits(unsigned(exponent)));
+            && exponent.is_none_or(|exponent| is_digits(strip_sign(exponent)));
         is_number.then_some(Self {
             text,
             whole,
@@ -74,7 +74,7 @@ impl<'t> Number<'t> {
         let (digits, real) = (self.digits(), self.real());
         let prints =
             |text: String| Number::parse(&text).is_some_and(|back| back.digits() == digits);
-        // Also accept a double printed with more digits than needed, as many programs do. None has over 1000.
+        // Also accept a double printed with more digits than needed, as many programs do. 1000 digits suffice for any double.
         let decimals = digits.len().clamp(1, 1000) - 1;
         prints(format!("{real:e}")) || !self.is_whole() && prints(format!("{real:.decimals$e}"))
     }
@@ -138,13 +138,13 @@ impl<'t> Number<'t> {
 }
 
 /// Reads infinity as our export, Python, R and PostgreSQL write it.
-pub(super) fn infinity(text: &str) -> Option<f64> {
-    let is_infinite = matches!(unsigned(text), "inf" | "Inf" | "Infinity");
+pub(super) fn parse_infinity(text: &str) -> Option<f64> {
+    let is_infinite = matches!(strip_sign(text), "inf" | "Inf" | "Infinity");
     is_infinite.then(|| text.parse().ok()).flatten()
 }
 
 /// Rewrites a number with a decimal comma, or with thousands separators (`1.234,5`, `1 234`), as SQLite reads it.
-pub(super) fn with_point(text: &str) -> Option<String> {
+pub(super) fn normalize_decimal(text: &str) -> Option<String> {
     const GAPS: [char; 6] = ['.', ' ', '\u{a0}', '\u{202f}', '\'', '’'];
     if !matches!(
         text.trim_ascii().as_bytes(),
@@ -153,7 +153,7 @@ pub(super) fn with_point(text: &str) -> Option<String> {
         return None;
     }
     let (whole, fraction) = split(text.trim_ascii(), &[',']);
-    let (first, others) = split(unsigned(whole), &GAPS);
+    let (first, others) = split(strip_sign(whole), &GAPS);
     let is_valid = others.map_or(fraction.is_some(), |others| {
         let mut groups = others.split(GAPS);
         first.len() <= 3
@@ -175,7 +175,7 @@ fn split<'t>(text: &'t str, signs: &[char]) -> (&'t str, Option<&'t str>) {
         .map_or((text, None), |(before, after)| (before, Some(after)))
 }
 
-fn unsigned(text: &str) -> &str {
+fn strip_sign(text: &str) -> &str {
     text.strip_prefix(['-', '+']).unwrap_or(text)
 }
 

@@ -39,7 +39,7 @@ pub struct RowWriter<W> {
     form: RowFormat,
     names: Vec<String>,
     /// Whether each column is numeric, if types are known. Text in those is quoted, so that an import keeps it as text.
-    for_numbers: Vec<bool>,
+    is_numeric: Vec<bool>,
     line: Vec<u8>,
     count: u64,
     escapes_formulas: bool,
@@ -59,7 +59,7 @@ impl<W: Write> RowWriter<W> {
             out,
             form,
             names: Vec::new(),
-            for_numbers: Vec::new(),
+            is_numeric: Vec::new(),
             line: Vec::new(),
             count: 0,
             escapes_formulas: false,
@@ -150,7 +150,7 @@ impl<W: Write> RowWriter<W> {
             }
             is_first = false;
             if !self.form.is_json() {
-                self.write_cell(value, self.for_numbers.get(index) == Some(&true));
+                self.write_cell(value, self.is_numeric.get(index) == Some(&true));
             } else {
                 json(&mut self.line, name);
                 self.line.push(b':');
@@ -265,7 +265,7 @@ impl<W: Write> ResultSink for RowWriter<W> {
 
     fn typed_columns(&mut self, names: &[&str], types: &[Option<&str>]) -> Result<(), AnswerLimit> {
         let affinities = types.iter().map(|it| Affinity::of(it.unwrap_or_default()));
-        self.for_numbers = affinities.map(Affinity::reads_words).collect();
+        self.is_numeric = affinities.map(Affinity::parses_number_words).collect();
         self.columns(names)
     }
 

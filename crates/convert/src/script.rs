@@ -36,8 +36,8 @@ impl ScriptFile {
         script.finish()
     }
 
-    /// Returns this script with its foreign keys checked only at the end, if it is an export with a unique index. Exports of D1 and
-    /// of earlier releases create the index after the rows, even if a foreign key needs it.
+    /// Returns a copy of this script that checks foreign keys only at its end, or `None` unless it is an export with a unique index.
+    /// D1's exports and older Tidemark ones create indexes last, so an earlier check fails if a foreign key needs such an index.
     pub fn with_keys_checked_last(&self) -> anyhow::Result<Option<Self>> {
         let sql = SqlFile::open(Arc::new(DiskFile::from(self.file.reopen()?)))?;
         let text = sql.text();

@@ -132,8 +132,8 @@ impl TryFrom<SourceFile> for Source {
     }
 }
 
-/// The file at `path` as SQL. `known` is the table that rows would go to, if it exists. Blocks. The guard that `show_progress`
-/// returns is held until the work ends. SQLite may take `statement_bytes` of memory for one statement.
+/// Converts the file at `path` to SQL, blocking the thread. `known` is the target table, if it exists. `statement_bytes` limits
+/// SQLite's memory per statement. `show_progress` starts a progress indicator, which is dropped at the end.
 pub fn to_sql<P>(
     args: &Source,
     path: &Path,
@@ -171,7 +171,7 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
     let format = match named.or_else(|| detect(&text)) {
         Some(Format::Sqlite) => bail!("this is no SQLite database file, or it is encrypted"),
         Some(format) => format,
-        // Only CSV needs a table and cannot be detected from its content.
+        // Assume CSV, the only format that cannot be detected from the content.
         None if args.table.is_some() || args.has_ending(&["txt", "psv"]) => Format::Csv,
         None => {
             bail!("neither the name nor the content says what it holds: --format csv, json or sql")

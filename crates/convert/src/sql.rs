@@ -18,7 +18,7 @@ const OTHER_DUMPS: [&str; 4] = [
 
 pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
     TruncationCheck::text(text)?;
-    let text = &*with_line_feeds(text);
+    let text = &*convert_cr_to_lf(text);
     for warning in cut_off_warning(text)
         .into_iter()
         .chain(line_end_warning(text))
@@ -39,11 +39,11 @@ pub(super) fn write(script: &mut Script, text: &str) -> anyhow::Result<()> {
     script.write(text.as_bytes())
 }
 
-/// Replaces each CR that ends a line by itself with LF. SQLite ends a comment only at LF, so a comment would swallow all such
-/// lines. Strings keep their CR, and the text keeps its length.
+/// Converts CR line endings to LF. SQLite ends a `--` comment only at LF, so in a CR file one comment would hide all later SQL.
+/// String literals and the text's length do not change.
 ///
-/// An export stays as it is, and so does any text most of whose lines end in LF. A CR in its comments ends no line.
-pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
+/// Exports, and texts whose lines mostly end in LF, are returned unchanged, because a lone CR in them is not a line ending.
+pub fn convert_cr_to_lf(text: &str) -> Cow<'_, str> {
     if !has_lone_cr(text) || text.starts_with(FIRST_LINE) {
         return Cow::Borrowed(text);
     }
@@ -68,7 +68,7 @@ pub fn with_line_feeds(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Warns if a comment goes on with a statement after a CR. An editor shows a new line there, and SQLite sees none.
+/// Returns a warning if SQL follows a lone CR in a `--` comment. It looks like a new line, but SQLite ignores it.
 pub fn line_end_warning(text: &str) -> Option<&'static str> {
     let mut rest = Some(text).filter(|it| has_lone_cr(it))?;
     while let Some((_, bytes)) = first_token(rest.as_bytes()) {
@@ -97,10 +97,10 @@ mod tests {
     #[test]
     fn a_cr_ends_a_comment_only_if_most_lines_end_so() {
         let mixed = "-- header\n-- note\rA;\rB;\r";
-        assert_eq!(with_line_feeds(mixed), mixed.replace('\r', "\n"));
+        assert_eq!(convert_cr_to_lf(mixed), mixed.replace('\r', "\n"));
         let export = format!("{FIRST_LINE}SELECT 1 -- was\r+1\r+2\r+3\n;");
         for text in ["A;\r\n-- old:\rB;\r\n", "-- old:\rB;\n", &export] {
-            assert_eq!(with_line_feeds(text), text);
+            assert_eq!(convert_cr_to_lf(text), text);
             assert_eq!(line_end_warning(text).is_some(), text.contains("B;"));
         }
     }

@@ -17,7 +17,7 @@ pub(super) enum Affinity {
     Integer,
     Real,
     Text,
-    /// Texts that are numbers become numbers, as in a column of dates.
+    /// NUMERIC affinity for a type such as DATE: numeric text becomes a number, and other text is kept.
     Numeric,
     /// SQLite treats this as `Numeric`, but the import stores `true` as 1.
     Boolean,
@@ -95,7 +95,7 @@ impl Affinity {
     }
 
     /// Whether the import reads some words of CSV, such as `true` or `inf`, as numbers for the column.
-    pub(super) fn reads_words(self) -> bool {
+    pub(super) fn parses_number_words(self) -> bool {
         self.is_numeric() && self != Self::Numeric
     }
 
@@ -169,7 +169,7 @@ impl Table {
     }
 
     /// Returns the column of this name, or `None` if it is a generated column. Fails if there is no such column.
-    pub(super) fn settable(
+    pub(super) fn writable_column(
         &self,
         name: &str,
         script: &mut Script,

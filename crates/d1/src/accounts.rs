@@ -1,4 +1,4 @@
-//! Serves the user and account endpoints that D1's tools call first. Every node answers locally, since all accounts are the same.
+//! Serves the user and account endpoints that D1's tools call first. Tidemark has no real accounts, so each node returns placeholder data.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};

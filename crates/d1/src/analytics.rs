@@ -1,9 +1,8 @@
-//! Answers the GraphQL queries of D1's tools: lists of figures, for one database or for each.
+//! Answers the GraphQL analytics queries of D1's tools, from [`tidemark_gateway::statistics`].
 //!
-//! There are three fields: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (by time and database) and
-//! `d1QueriesAdaptiveGroups` (per query). They take `limit`, `orderBy`, and a `filter` on times and `databaseId`. Each
-//! answers with all its figures, whichever were selected. The figures come from [`tidemark_gateway::statistics`]. What would change
-//! the answer and is not understood is refused.
+//! A query can request three lists: `d1StorageAdaptiveGroups` (sizes), `d1AnalyticsAdaptiveGroups` (by time and database) and
+//! `d1QueriesAdaptiveGroups` (per SQL query). Each takes `limit`, `orderBy`, and a `filter` on times and `databaseId`. The response
+//! has all metrics, even unselected ones. Unsupported syntax that would affect the result is an error.
 
 mod grouping;
 mod order;
@@ -40,10 +39,9 @@ const QUERIES: &str = "d1QueriesAdaptiveGroups";
 /// The maximum number of list fields in one GraphQL query.
 const FIELDS_MAX: usize = 8;
 /// The longest query, in bytes. Its arguments are copied for each list.
-const QUESTION_BYTES_MAX: usize = 16 << 10;
-/// Bounds the values and bytes that variables expand to, counting each use. It allows a whole query's worth in each
-/// list.
-const VARIABLES_MAX: usize = FIELDS_MAX * QUESTION_BYTES_MAX;
+const QUERY_BYTES_MAX: usize = 16 << 10;
+/// Limits the total size of a query's variables after substitution: one maximum query size for each list field.
+const VARIABLES_MAX: usize = FIELDS_MAX * QUERY_BYTES_MAX;
 /// The largest number of groups in a list, as in D1's API.
 const LIMIT_MAX: usize = 10_000;
 
@@ -73,7 +71,7 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
         let question = GraphqlRequest::parse(&body.bytes)?;
         let fields = match fields(&question) {
             Ok(fields) => fields,
-            Err(error) => return Ok(refused(&error)),
+            Err(error) => return Ok(error_response(&error)),
         };
         // Each node counts only the queries that it serves. A node without the database forwards to the leader.
         let mut names = fields.iter().map(|(_, _, args)| args.database.as_deref());
@@ -86,7 +84,7 @@ pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
         {
             let (gateway, fields) = (&*gateway, &fields);
             let work = |options| async move {
-                caller.resolved(name, &options)?;
+                caller.require_id(name, &options)?;
                 report(gateway, caller, fields, &options).await
             };
             match gateway
@@ -120,7 +118,7 @@ async fn report(
         };
         list.truncate(args.limit);
         if list.len() > LIMIT_MAX {
-            return Ok(refused(&format!(
+            return Ok(error_response(&format!(
                 "{name} has more than {LIMIT_MAX} groups: narrow the filter, or give a limit up to {LIMIT_MAX}"
             )));
         }
@@ -132,8 +130,8 @@ async fn report(
 impl GraphqlRequest {
     fn parse(body: &[u8]) -> Result<Self, Failure> {
         let bytes = body.len();
-        if bytes > QUESTION_BYTES_MAX {
-            let text = format!("the question has {bytes} bytes, the limit is {QUESTION_BYTES_MAX}");
+        if bytes > QUERY_BYTES_MAX {
+            let text = format!("the question has {bytes} bytes, the limit is {QUERY_BYTES_MAX}");
             return Err(Failure::too_large(text));
         }
         serde_json::from_slice(body).map_err(|error| malformed(&error))
@@ -204,7 +202,7 @@ fn fields(question: &GraphqlRequest) -> Result<Vec<(String, String, ListArgs)>, 
     Ok(found)
 }
 
-/// Returns the fields of a selection outside the lists, where directives and fragments are refused.
+/// Returns the fields of a selection set. Fails on directives and fragments.
 fn all<'s, 'q>(set: &'s SelectionSet<'q, String>) -> Result<Vec<&'s Field<'q, String>>, String> {
     let fields = set.items.iter().map(|item| match item {
         Selection::Field(field) if field.directives.is_empty() => Ok(field),
@@ -358,7 +356,7 @@ fn apply_filter(args: &mut ListArgs, filter: &Value) -> Result<(), String> {
                     "geq" => start.max(first)..=end,
                     "gt" => start.max(Hour(last.0.saturating_add(u64::from(what == "date"))))..=end,
                     "leq" => start..=end.min(last),
-                    "lt" if span.begins => start..=end.min(Hour(first.0.saturating_sub(1))),
+                    "lt" if span.is_on_the_hour => start..=end.min(Hour(first.0.saturating_sub(1))),
                     "lt" => start..=end.min(first),
                     _ => return Err(unknown()),
                 };
@@ -374,7 +372,7 @@ struct Span {
     first: Hour,
     last: Hour,
     /// The span starts exactly on the hour.
-    begins: bool,
+    is_on_the_hour: bool,
 }
 
 fn span(text: &str) -> Result<Span, String> {
@@ -392,7 +390,7 @@ fn span(text: &str) -> Result<Span, String> {
     Ok(Span {
         first,
         last: Hour(first.0 + if is_day { 23 } else { 0 }),
-        begins: ms % HOUR_MS == 0,
+        is_on_the_hour: ms % HOUR_MS == 0,
     })
 }
 
@@ -447,7 +445,7 @@ fn resolve_filter(
 ) -> Option<Option<DatabaseId>> {
     match &args.database {
         None => Some(None),
-        // No rights check here: the calling functions filter out what the token may not read.
+        // No permission check here: the calling functions filter out what the token may not read.
         Some(name) if gateway.directory.is_needed() => gateway.names.resolve(name).map(Some),
         Some(name) => caller.resolve(name, options).map(Some),
     }
@@ -542,7 +540,7 @@ fn answer(groups: &Value) -> Response {
 }
 
 /// Wraps the error of an invalid query in GraphQL's envelope.
-fn refused(error: &str) -> Response {
+fn error_response(error: &str) -> Response {
     let body = json!({ "data": null, "errors": [{ "message": error }] });
     envelope::json(StatusCode::OK, Body::from(body.to_string()))
 }

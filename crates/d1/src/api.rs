@@ -55,7 +55,7 @@ impl Api for D1Gateway {
     fn router(self: Arc<Self>) -> Router {
         let router = router_of(entries(), &self);
         let own = with_fallbacks(router.clone(), &self.gateway);
-        // The Platform API is not in `openapi.json` either, since Turso documents it.
+        // Turso documents its Platform API, so these routes are not in `entries` or `openapi.json`.
         router.merge(platform::routes(&self, &own))
     }
 
@@ -149,7 +149,7 @@ fn entries() -> Vec<Entry<D1Gateway>> {
         get(USAGE_PATH, usage::report),
         get("/tidemark/v1/erasures/{database}", erasure::find),
         post("/tidemark/v1/erasures/{database}", erasure::erase),
-        post(REMAINS_PATH, erasure::remains),
+        post(REMAINS_PATH, erasure::remove_remains),
         get(REPLICAS_PATH, replicas::list),
         delete("/tidemark/v1/replicas/{node}", replicas::forget),
         put("/tidemark/v1/uploads/{secret}", upload::upload),

@@ -1,16 +1,15 @@
-//! The protocol of a Worker's D1 binding: `POST /query` and `POST /execute`.
+//! The protocol of a Cloudflare Worker's D1 binding: `POST /query` and `POST /execute`.
 //!
-//! The header `x-d1-database-id` names the database; a Worker's configuration can add it to what it sends to a service.
-//! A Worker or a proxy in between can use the path prefix `/d1/{database}` instead. `execute` differs from `query` only
-//! in its failures: the binding reports the line that failed, so the answer has it.
+//! The header `x-d1-database-id` or the path prefix `/d1/{database}` names the database. The two routes differ only in their errors:
+//! `execute` also reports which line failed.
 //!
-//! The session travels in `x-cf-d1-session-commit-token`:
+//! The header `x-cf-d1-session-commit-token` selects how fresh a read must be:
 //!
-//! - Without it, the leader answers, and no token comes back.
+//! - Without the header, the leader answers and returns no token.
 //! - `first-unconstrained`, `first-primary` and a bookmark mean the same as in the REST API's `x-d1-bookmark`.
-//! - Any other value must not fail the query. The binding keeps whichever token sorts last, so it may send that value for ever. The
-//!   leader answers each time, since it has the newest state. A bookmark that is not in the database's history is still refused,
-//!   because the state that it names is lost.
+//! - An invalid token is treated as `first-primary`. The binding keeps whichever token sorts last, so it may resend an invalid one
+//!   for ever, and an error would break the session.
+//! - A valid bookmark that is not in the database's history is an error, because the state that it names is lost.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -100,7 +99,7 @@ async fn run(gateway: &D1Gateway, database: Result<String, Failure>, request: Re
     gateway.answer_as(refuse, caller, &head, work).await
 }
 
-/// Returns the read contract of the session, if there is one.
+/// Returns the read consistency that the session header requests, or `None` without the header.
 fn contract(from: &HeaderMap) -> Option<ReadContract> {
     let token = from.get(SESSION)?.to_str().ok();
     let understood = token.and_then(|token| token.trim().parse().ok());

@@ -97,8 +97,8 @@ impl<'r> DatabaseCall<'r> {
     }
 
     /// Looks up the database in this node's catalogue.
-    pub(crate) fn resolved(&self, options: &RequestOptions) -> Result<DatabaseId, Failure> {
-        self.caller.resolved(&self.database, options)
+    pub(crate) fn require_id(&self, options: &RequestOptions) -> Result<DatabaseId, Failure> {
+        self.caller.require_id(&self.database, options)
     }
 
     /// Returns this node's information about the database.

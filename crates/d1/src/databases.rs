@@ -1,8 +1,8 @@
 //! Creates, finds, lists, changes and deletes databases.
 //!
-//! The leader of the database's cell answers these requests, and the home cell's leader answers lists. If the leader cannot be
-//! reached, a node answers reads from its own catalogue, but lists only if the catalogue has all databases. A read that asks to be
-//! linearizable fails instead.
+//! A request about one database goes to the leader of its cell. A list goes to the leader of the home cell. If the leader is
+//! unreachable, a read that need not be linearizable falls back on this node's catalogue (its table of databases). A list falls back
+//! only if that catalogue covers the whole cluster.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request};
@@ -17,7 +17,7 @@ use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{self, DatabasePath, NamePath, no_database};
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::placement::{choose_cell, is_placed};
+use tidemark_gateway::placement::{choose_cell, is_cell_chosen};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{
     CreateBody, Database, DatabaseSummary, EditBody, ErrorItem, ResultInfo, invalid_property,
@@ -35,7 +35,7 @@ use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 
 /// The code of the warning that a deletion may be irreversible.
-const WITHOUT_HISTORY: u32 = 7910;
+const NO_HISTORY_WARNING: u32 = 7910;
 /// The code of the warning that an undeleted database may lack its last writes.
 const MAY_LACK_WRITES: u32 = 7911;
 
@@ -58,7 +58,7 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
         let wanted = asked.cell;
         let create = &asked.validate()?;
         let mut cell = gateway.directory.own();
-        if !is_placed(&gateway, &head, &options) {
+        if !is_cell_chosen(&gateway, &head, &options) {
             caller.check_name(&create.name, Right::Administer)?;
             cell = choose_cell(&gateway, create, wanted, &options).await?;
         }
@@ -69,7 +69,7 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
             caller
                 .change(Operation::Create(create.clone()), &options)
                 .await
-                .map(described)
+                .map(info_response)
         };
         let asked = RequestKind::Create(&create.name);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
@@ -81,7 +81,7 @@ pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request)
 }
 
 /// Returns the answer that describes a database.
-pub(crate) fn described(info: DatabaseInfo) -> Response {
+pub(crate) fn info_response(info: DatabaseInfo) -> Response {
     if !info.may_lack_writes {
         return envelope::success(&Database::from(info), None);
     }
@@ -108,11 +108,11 @@ pub(crate) fn check_own_cell(
     };
     // Check readiness first: until its cell has joined the cluster, a voter has no list of other cells.
     gateway.health.ready()?;
-    Err(refusal_of(gateway, create, cell))
+    Err(placement_error(gateway, create, cell))
 }
 
 /// Returns the error that explains why the requested cell does not accept a new database.
-fn refusal_of(gateway: &D1Gateway, create: &CreateDatabase, cell: CellId) -> Failure {
+fn placement_error(gateway: &D1Gateway, create: &CreateDatabase, cell: CellId) -> Failure {
     let wanted = Destination {
         region: None,
         cell: Some(cell),
@@ -139,12 +139,11 @@ pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request
         let call = &call;
         let work = |options: RequestOptions| async move {
             let known = caller.resolve(&call.database, &options);
-            // This may retry a deletion by a 0.2.0 leader, which stored the request id but no answer.
+            // The database may be gone because this is a retry: a 0.2.0 leader stored a deletion's request id, but no response.
             let gone = || {
-                call.database
-                    .parse()
-                    .ok()
-                    .filter(|_| options.request.is_some() && caller.may_name(&[&call.database]))
+                call.database.parse().ok().filter(|_| {
+                    options.request.is_some() && caller.may_access_named(&[&call.database])
+                })
             };
             match known.or_else(gone) {
                 Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
@@ -170,7 +169,7 @@ pub(super) fn deleted(lacks_last_state: bool) -> Response {
     let message = "the deletion may be final, because the leader's history lacks the last state. The history is off, or its \
                    disk was full or has failed. Another voter or a backup may have that state";
     let warning = ErrorItem {
-        code: WITHOUT_HISTORY,
+        code: NO_HISTORY_WARNING,
         message: message.to_owned(),
     };
     envelope::warning(&(), warning)
@@ -201,7 +200,7 @@ async fn change(
         let edit = edit.validate(whole)?;
         let (call, named) = (&call, &named);
         let work = |options| async move {
-            let id = call.resolved(&options)?;
+            let id = call.require_id(&options)?;
             if named.name.is_some()
                 && let Some(info) = call.info(&options).await?
             {
@@ -210,7 +209,7 @@ async fn change(
             caller
                 .change(Operation::Edit(id, edit), &options)
                 .await
-                .map(described)
+                .map(info_response)
         };
         let asked = RequestKind::Edit(&call.database);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
@@ -244,7 +243,7 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
             .route()
             .at_leader(&head, &body, Effect::Reads, &half, confirmed);
         match asked.await {
-            Err(failure) if failure.kind.retryable() && may_describe(call) => {
+            Err(failure) if failure.kind.retryable() && may_answer_locally(call) => {
                 // If the local lookup fails too, return the first error: this node's catalogue may be stale.
                 let answer = describe(call.options).await.map_err(|_| failure.clone())?;
                 warn!(%failure, "looking into this node's own catalogue");
@@ -256,8 +255,9 @@ pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -
     gateway.answer(caller, &head, work).await
 }
 
-/// Whether this node may fall back on its own catalogue. Not for another cell, which would mistake it for the leader's.
-fn may_describe(call: &DatabaseCall<'_>) -> bool {
+/// Whether this node may answer from its own catalogue when the leader is unreachable. With several cells, a forwarded request may
+/// not fall back, as the sender would take the response for the leader's.
+fn may_answer_locally(call: &DatabaseCall<'_>) -> bool {
     let is_held = || call.gateway.names.resolve(&call.database).is_some();
     call.options.freshness != Freshness::Linearizable
         && (!call.gateway.directory.is_needed() || (!call.options.forwarded && is_held()))

@@ -12,7 +12,7 @@ use tidemark_protocol::template::FromTemplate;
 use tidemark_router::forwarder::Effect;
 
 use crate::api::Shared;
-use crate::databases::{check_own_cell, described};
+use crate::databases::{check_own_cell, info_response};
 use crate::once::{RequestKind, once};
 
 /// Creates a database from the template that the body names.
@@ -29,7 +29,7 @@ pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
         let work = |options| async move {
             check_own_cell(gateway, plain, wanted)?;
             let create = Operation::CreateFrom(from.clone());
-            caller.change(create, &options).await.map(described)
+            caller.change(create, &options).await.map(info_response)
         };
         let asked = RequestKind::Create(&from.name);
         let work = |options: RequestOptions| once(caller, options.request, asked, work(options));

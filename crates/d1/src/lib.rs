@@ -1,6 +1,6 @@
 //! The protocols of Cloudflare D1's tools: its REST API, its analytics, and a Worker's binding.
 //!
-//! The crate also has Turso's Platform API (`platform`) and the routes for operators (`admin`), which build on those.
+//! The crate also has Turso's Platform API (`platform`) and the routes for operators (`admin`), which reuse the D1 handlers.
 
 mod accounts;
 mod admin;

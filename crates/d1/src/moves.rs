@@ -46,7 +46,7 @@ async fn answer(
         let action = action(call.body())?;
         let (call, action) = (&call, &action);
         let work = |options| async move {
-            let database = call.resolved(&options)?;
+            let database = call.require_id(&options)?;
             let operation = Operation::Move(database, action.clone());
             let status: MoveStatus = caller.change(operation, &options).await?;
             let mut changed_at = None;

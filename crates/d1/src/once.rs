@@ -6,7 +6,7 @@ use tidemark_gateway::http::envelope;
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
 use tidemark_protocol::{Failure, RequestId, headers};
 
-use super::databases::{deleted, described};
+use super::databases::{deleted, info_response};
 use super::time_travel::restored;
 
 /// The operation that a request asks for, with the name or UUID of the database.
@@ -23,7 +23,7 @@ pub(crate) enum RequestKind<'r> {
     Restore(&'r str),
 }
 
-/// Does `work`, unless an earlier try of the request has taken effect.
+/// Runs `work`, or replays the stored response if an earlier attempt with this request id took effect.
 pub(crate) async fn once<A: From<Response>>(
     caller: &Caller<'_>,
     request: Option<RequestId>,
@@ -52,12 +52,12 @@ fn replay(asked: RequestKind<'_>, first: FirstAnswer) -> Result<Response, Failur
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
     Ok(match (asked, first.outcome) {
-        (RequestKind::Undelete(None), Outcome::Created(info)) => described(info),
+        (RequestKind::Undelete(None), Outcome::Created(info)) => info_response(info),
         (RequestKind::Create(name) | RequestKind::Undelete(Some(name)), Outcome::Created(info))
         | (RequestKind::Edit(name), Outcome::Edited(info))
             if is_meant(name) =>
         {
-            described(info)
+            info_response(info)
         }
         (RequestKind::Delete(name), Outcome::Deleted) if is_meant(name) => deleted(false),
         (RequestKind::Delete(name), Outcome::DeletedWithoutHistory) if is_meant(name) => {

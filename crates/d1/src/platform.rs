@@ -1,8 +1,7 @@
 //! Serves the part of Turso's Platform API that manages databases and their tokens.
 //!
-//! Each request is translated into requests to this node's own routes, which carry the client's token. So they are checked, routed
-//! and audited like any other, and this module knows nothing of leaders and cells. The cluster is one organisation of any name, with one
-//! group, `default`.
+//! Each request is translated into requests to this node's own routes, which carry the client's token. Those routes do the
+//! authorization, forwarding and auditing. Any organisation name is accepted, and the only group is `default`.
 
 mod databases;
 mod tokens;
@@ -53,7 +52,7 @@ const COPIED_HEADERS: [HeaderName; 5] = [
 ];
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Returns the routes of the API. `own` has the node's other routes.
+/// Returns the Platform API's routes. They send their internal requests to `own`, the router of D1's API.
 pub(crate) fn routes(gateway: &Arc<D1Gateway>, own: &Router) -> Router {
     let add = |router: Router<_>, path: &str| {
         router

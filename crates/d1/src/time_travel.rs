@@ -22,7 +22,7 @@ use tidemark_protocol::{
 use tidemark_router::forwarder::Effect;
 use tidemark_router::{Access, Attempt};
 
-use super::databases::{described, flag, number};
+use super::databases::{flag, info_response, number};
 use super::once::{RequestKind, once};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
@@ -62,14 +62,14 @@ pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Reque
         let asked = query_params(&head.uri)?;
         let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
         match past_state(bookmark, asked.timestamp)? {
-            None => present(&gateway, caller, &head, &database).await,
-            Some(moment) => past(&gateway, caller, &head, &database, moment).await,
+            None => current_bookmark(&gateway, caller, &head, &database).await,
+            Some(moment) => past_bookmark(&gateway, caller, &head, &database, moment).await,
         }
     };
     gateway.answer(caller, &head, work).await
 }
 
-async fn present(
+async fn current_bookmark(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
     head: &Parts,
@@ -83,11 +83,11 @@ async fn present(
     let effect = Effect::Reads;
     match probe(gateway, caller, head, &body, database, effect, &options).await? {
         ProbeOutcome::Forwarded(response) => Ok(response),
-        ProbeOutcome::Here(_, bookmark) => Ok(named(&bookmark)),
+        ProbeOutcome::Here(_, bookmark) => Ok(bookmark_response(&bookmark)),
     }
 }
 
-async fn past(
+async fn past_bookmark(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
     head: &Parts,
@@ -96,9 +96,9 @@ async fn past(
 ) -> Result<Response, Failure> {
     let options = RequestOptions::read(&head.headers)?;
     let find = |options| async move {
-        let id = caller.resolved(database, &options)?;
+        let id = caller.require_id(database, &options)?;
         let found = caller.ask(Operation::BookmarkAt(id, moment), &options);
-        Ok(named(&found.await?))
+        Ok(bookmark_response(&found.await?))
     };
     let (route, body) = (gateway.route(caller, Some(database)), Bytes::new());
     route
@@ -106,7 +106,7 @@ async fn past(
         .await
 }
 
-fn named(bookmark: &Bookmark) -> Response {
+fn bookmark_response(bookmark: &Bookmark) -> Response {
     let bookmark = bookmark.to_string();
     envelope::success(&BookmarkBody { bookmark }, None)
 }
@@ -127,7 +127,7 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
         };
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
-            let history = Operation::History(call.resolved(&options)?, query);
+            let history = Operation::History(call.require_id(&options)?, query);
             let entries: Vec<HistoryEntry> = caller.ask(history, &options).await?;
             Ok(envelope::success(&entries, None))
         })
@@ -170,7 +170,7 @@ async fn restore_with(
         let to = restore_target(asked)?;
         let call = &call;
         let work = |options| async move {
-            let restore = Operation::Restore(call.resolved(&options)?, to, if_newest);
+            let restore = Operation::Restore(call.require_id(&options)?, to, if_newest);
             caller.change(restore, &options).await.map(restored)
         };
         let asked = RequestKind::Restore(&call.database);
@@ -214,7 +214,7 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
         let to = restore_target(query_params(&head.uri)?)?;
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
-            let preview = Operation::Preview(call.resolved(&options)?, to);
+            let preview = Operation::Preview(call.require_id(&options)?, to);
             let preview: Preview = caller.ask(preview, &options).await?;
             let previewed = PreviewResult {
                 bookmark: preview.past.to_string(),
@@ -303,7 +303,7 @@ async fn undelete_here(
     if directory.has_cells() && undeleted.as_ref().is_err_and(is_unknown) {
         check_home_is_current(call, database, &options).await?;
     }
-    Ok(described(undeleted?).into())
+    Ok(info_response(undeleted?).into())
 }
 
 /// Fails if a database that this cell cannot undelete may have been deleted in another cell. The home cell is notified of moves and
@@ -340,8 +340,8 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
         let at = past_state(asked.bookmark, asked.timestamp)?;
         let call = &call;
         let work = |options| async move {
-            let branch = Operation::Branch(call.resolved(&options)?, at, name.clone());
-            caller.change(branch, &options).await.map(described)
+            let branch = Operation::Branch(call.require_id(&options)?, at, name.clone());
+            caller.change(branch, &options).await.map(info_response)
         };
         let work = |options: RequestOptions| {
             once(

@@ -8,7 +8,7 @@ use tidemark_protocol::placement::CellId;
 /// The most entries in one cache generation. Each takes up to about 250 bytes.
 const GENERATION_MAX: usize = 16 << 10;
 
-/// A database's UUID and name. A token can grant rights by either.
+/// A database's UUID and name. A token can grant permissions by either.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Names {
     pub uuid: DatabaseId,

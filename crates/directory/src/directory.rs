@@ -56,7 +56,7 @@ struct Hints {
 }
 
 impl Directory {
-    /// `via` has the URLs under which this node reaches others, where they differ from the advertised ones.
+    /// Creates a directory. `via` overrides the advertised URLs of other nodes.
     pub fn new(
         secret: &ClusterSecret,
         connector: &Arc<dyn Connector>,
@@ -86,7 +86,7 @@ impl Directory {
         self.has_cells.load(Ordering::Acquire)
     }
 
-    /// Returns `None` in a cluster of one cell.
+    /// Returns the list of cells, or `None` in a cluster of one cell.
     pub fn cells(&self) -> Option<Arc<Cells>> {
         self.cells.read().clone()
     }

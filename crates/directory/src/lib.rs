@@ -1,4 +1,4 @@
-//! How any node finds the leader of a cell, and the cell of a database. All that a [`Directory`] caches is only a hint.
+//! Finds the leader of a cell (a Raft group) and the cell of a database. Results cached in a [`Directory`] may be stale.
 
 mod cache;
 mod directory;

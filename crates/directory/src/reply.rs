@@ -21,7 +21,7 @@ pub fn refusal(failure: Failure) -> Response {
     (status, kind, failure.message).into_response()
 }
 
-/// The answer of a voter that does not serve. It names the leader if it knows one.
+/// Builds the 503 response of a voter that is not the serving leader. Headers name the leader, if known.
 pub fn not_leader(leader: Option<(NodeId, String)>) -> Response {
     let text = "this node does not lead its cell";
     let mut response = (StatusCode::SERVICE_UNAVAILABLE, text).into_response();

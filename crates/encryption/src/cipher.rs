@@ -1,6 +1,6 @@
-//! XTS-AES-256 (IEEE 1619) on whole blocks, and the header that gives each file its tweaks.
+//! XTS-AES-256 (IEEE 1619) for whole blocks, and the file header with the nonce from which the XTS tweaks are derived.
 //!
-//! The crate `xts-mode` hands AES one block at a time, which takes over ten times as long. The tests compare with it.
+//! XTS is implemented here because the `xts-mode` crate is over ten times slower. The tests check the output against it.
 
 use aes::Aes256;
 use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
@@ -16,7 +16,7 @@ pub(crate) const HEADER: usize = 4096;
 
 pub(crate) const MAGIC: [u8; 8] = *b"TMENC\0\0\x01";
 /// The size of one of the header's two identical copies. With two, a flipped bit does not lose the whole file.
-const COPY: usize = HEADER / 2;
+const HEADER_COPY_BYTES: usize = HEADER / 2;
 /// The sector number used to compute the header's key check value. No file is long enough to reach it.
 const KEY_CHECK_SECTOR: u64 = u64::MAX;
 
@@ -87,7 +87,7 @@ impl Cipher {
         let mut fields = [&MAGIC[..], &nonce.0.to_le_bytes(), &self.key_check(nonce)].concat();
         fields.extend(crc32fast::hash(&fields).to_le_bytes());
         let mut header = [0; HEADER];
-        for copy in header.chunks_mut(COPY) {
+        for copy in header.chunks_mut(HEADER_COPY_BYTES) {
             copy[..fields.len()].copy_from_slice(&fields);
         }
         header
@@ -95,7 +95,7 @@ impl Cipher {
 
     /// Returns the nonce of a header, if this key has written it.
     pub(crate) fn read_header(&self, header: &[u8; HEADER]) -> Option<Nonce> {
-        header.chunks(COPY).find_map(|copy| {
+        header.chunks(HEADER_COPY_BYTES).find_map(|copy| {
             let (nonce, rest) = copy.strip_prefix(&MAGIC)?.split_first_chunk()?;
             let nonce = Nonce(u128::from_le_bytes(*nonce));
             rest.starts_with(&self.key_check(nonce)).then_some(nonce)
@@ -105,7 +105,7 @@ impl Cipher {
 
 /// Whether the header's checksum is valid, for any key. This distinguishes a wrong key from a corrupt header.
 pub(crate) fn is_intact(header: &[u8; HEADER]) -> bool {
-    header.chunks(COPY).any(|copy| {
+    header.chunks(HEADER_COPY_BYTES).any(|copy| {
         let (fields, rest) = copy.split_at(MAGIC.len() + 2 * BLOCK);
         fields.starts_with(&MAGIC) && rest.starts_with(&crc32fast::hash(fields).to_le_bytes())
     })

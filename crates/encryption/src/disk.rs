@@ -18,9 +18,9 @@ use crate::keys::random;
 /// The files that stay unencrypted. They are read without the key, and contain no database content.
 const PLAIN: [&str; 4] = [IDENTITY, LISTEN, LOCK, RESERVE];
 /// The maximum number of files that [`find_encrypted_file`] inspects.
-const SAMPLE: usize = 16;
+const SAMPLE_FILES_MAX: usize = 16;
 
-/// Encrypts all that is written through it. A process must have only one for a directory that it writes to.
+/// A disk that encrypts file contents. A process must write to a directory through only one instance.
 #[derive(derive_more::Debug)]
 #[debug("EncryptedDisk")]
 pub struct EncryptedDisk {
@@ -54,7 +54,7 @@ impl EncryptedDisk {
     }
 
     /// Wraps an open file so that it is encrypted. Returns `None` for a directory.
-    fn encrypting(&self, file: &Arc<dyn OpenFile>) -> io::Result<Option<EncryptedFile>> {
+    fn wrap_file(&self, file: &Arc<dyn OpenFile>) -> io::Result<Option<EncryptedFile>> {
         let stat = file.system_file().metadata()?;
         if !stat.is_file() {
             return Ok(None);
@@ -94,11 +94,11 @@ pub(crate) fn has_header(path: &DiskPath) -> io::Result<bool> {
     Ok(magic == MAGIC)
 }
 
-/// Samples a few files under `folder` on the unencrypted disk, and returns an encrypted one, so that a missing key is not mistaken
-/// for corruption. Skips unreadable files, and the spool, whose content clients choose.
+/// Returns an encrypted file under `folder`, if a small sample has one, so that a missing key is not mistaken for corruption.
+/// `folder` is on the raw disk. Skips unreadable files, and the spool of client uploads, which could imitate a header.
 pub fn find_encrypted_file(folder: &DiskPath) -> Option<DiskPath> {
     let (mut paths, mut files) = (vec![(folder.clone(), 0)], 0);
-    while let Some((path, depth)) = paths.pop().filter(|_| files < SAMPLE) {
+    while let Some((path, depth)) = paths.pop().filter(|_| files < SAMPLE_FILES_MAX) {
         if path.is_file() {
             files += 1;
             if has_header(&path).unwrap_or(false) {
@@ -124,7 +124,7 @@ impl Disk for EncryptedDisk {
             ..mode
         };
         let inner = self.inner.open(path, inner)?;
-        let Some(file) = self.encrypting(&inner)? else {
+        let Some(file) = self.wrap_file(&inner)? else {
             return Ok(inner);
         };
         let is_database_file = path
@@ -148,7 +148,7 @@ impl Disk for EncryptedDisk {
     }
 
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let file = self.encrypting(&self.inner.temporary_file(directory)?)?;
+        let file = self.wrap_file(&self.inner.temporary_file(directory)?)?;
         Ok(Arc::new(file.ok_or(io::ErrorKind::IsADirectory)?))
     }
 

@@ -1,15 +1,14 @@
-//! An encrypted file: a header, the content in blocks, and one block of padding.
+//! An encrypted file: a header, the content in 16-byte AES blocks, and one block of padding.
 //!
-//! It has the same crash behaviour as a plain file, for these reasons:
+//! Crash recovery can treat it like a plain file, for these reasons:
 //!
-//! - A write changes only the blocks that it touches. A block lies within a sector of the disk, so it is old or new, and both
-//!   have the same bytes outside of the write.
-//! - The padding makes the file cover its last block at any length. So the length needs no field, and changes as atomically
-//!   as the file's.
-//! - A block that never reached the disk has zeros, and reads as zeros.
-//! - The header is written once, before the first content, and the first sync covers it. So a file without a header was never
-//!   synced, or is damaged. It reads as zeros, and its reader repairs it as it would a plain file. Only a file that is recognisably
-//!   plain, or of another key, is not opened.
+//! - A write re-encrypts only the blocks that it touches. No block spans two disk sectors, so a torn write leaves each block either
+//!   old or new, and never damages bytes outside the written range.
+//! - The padding leaves room for a whole last block at any content length. So the length follows from the file size, and no separate
+//!   length field can get out of sync.
+//! - A block that never reached the disk is all zeros, and is read as zeros without decryption.
+//! - The header is written before any content. A file without one was never synced or is corrupt, and reads as zeros, which normal
+//!   recovery handles. Opening fails only if the file is clearly unencrypted or uses another key.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -24,7 +23,7 @@ use crate::cipher::{BLOCK, Cipher, HEADER, MAGIC, Nonce, SECTOR, is_intact};
 /// The extra bytes that a non-empty file takes on disk: header and padding.
 pub(crate) const OVERHEAD: u64 = (HEADER + BLOCK) as u64;
 /// Reads and writes go through a buffer of at most this size.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Returns the length of the content of a file that has this size on the disk.
 pub(crate) fn content_size(stored: u64) -> u64 {
@@ -40,7 +39,7 @@ pub(crate) struct Shared {
     nonce: RwLock<Option<Nonce>>,
     /// The nonce that the file gets if it has no header.
     fresh: Nonce,
-    /// The content has at least this length. It changes only under `write_lock`.
+    /// A cached lower bound of the content length. It changes only under `write_lock`.
     length: AtomicU64,
 }
 
@@ -83,7 +82,7 @@ impl EncryptedFile {
         }
     }
 
-    /// Returns the length of the content, or a smaller number that is at least `needed`.
+    /// Returns the content length. To save a system call, returns the cached lower bound if that is at least `needed`.
     fn length(&self, needed: u64, write_lock: Option<&WriteGuard<'_>>) -> io::Result<u64> {
         let known = self.shared.length.load(SeqCst);
         if known >= needed {
@@ -205,7 +204,8 @@ impl EncryptedFile {
             self.clear_padding(offset, write_lock)?;
         }
         while !bytes.is_empty() {
-            let (piece, rest) = bytes.split_at(bytes.len().min(PIECE - offset_in(offset, SECTOR)));
+            let (piece, rest) =
+                bytes.split_at(bytes.len().min(CHUNK_BYTES - offset_in(offset, SECTOR)));
             self.write_piece(piece, offset, write_lock)?;
             (bytes, offset) = (rest, offset + piece.len() as u64);
         }
@@ -252,7 +252,7 @@ impl OpenFile for EncryptedFile {
             return Ok(wanted);
         };
         let mut done = 0;
-        for piece in into[..wanted].chunks_mut(PIECE) {
+        for piece in into[..wanted].chunks_mut(CHUNK_BYTES) {
             let read = self.read_piece(nonce, piece, offset + done as u64)?;
             done += read;
             if read < piece.len() {

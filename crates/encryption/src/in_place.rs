@@ -1,7 +1,7 @@
-//! Encrypts the files of a data directory in which no node runs.
+//! Encrypts the data directory of a stopped node in place.
 //!
-//! Each file is copied, synced, and renamed over the plain one. A header marks it as encrypted, so the work can resume after a crash.
-//! The caller marks the directory as partly encrypted before, and as wholly encrypted after.
+//! Each file is replaced atomically by an encrypted copy. Files that already have an encryption header are skipped, so the work can
+//! resume after a crash. The caller marks the directory as partly encrypted until all files are done.
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -49,10 +49,9 @@ fn io_error_at(path: &DiskPath) -> impl FnOnce(io::Error) -> InPlaceError {
 }
 
 impl PlainFiles {
-    /// Lists the unencrypted files. The only change is to remove unfinished copies. `root` is on the plain disk.
+    /// Lists the unencrypted files under `root`, a path on the raw disk, and deletes copies left by an interrupted run.
     ///
-    /// A name that no node writes is refused. If it is the operator's key, it must not be encrypted. If it is a node's file
-    /// after all, it must not be left out.
+    /// An unknown file name is an error: it could be a key file, which must not be encrypted, or data, which must be.
     pub fn of(root: &DiskPath) -> Result<Self, InPlaceError> {
         let mut found = Self {
             files: Vec::new(),
@@ -75,7 +74,7 @@ impl PlainFiles {
         let real = folder.canonicalize().map_err(io_error_at(folder))?;
         for path in folder.list().map_err(io_error_at(folder))? {
             let (name, is_top) = (path.name(), checked == Some(""));
-            // Skip the spool: every start empties it, and only its files begin with client-chosen bytes.
+            // Skip the spool of temporary files: startup empties it, and a client's upload could imitate an encryption header.
             if name.starts_with('.') || name == "lost+found" || is_top && name == SPOOL {
                 continue;
             }

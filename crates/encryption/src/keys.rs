@@ -69,7 +69,7 @@ pub enum UnwrapError {
     Damaged,
 }
 
-/// The keys that an operator gives a node. The first one wraps, and all of them unwrap. There is at least one.
+/// The operator's key-encryption keys, at least one. The first encrypts data keys, and any of them can decrypt one.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("NodeKeys(..)")]
 pub struct NodeKeys(Vec<[u8; KEY_BYTES]>);
@@ -95,7 +95,8 @@ impl NodeKeys {
     pub fn wrap(&self, key: &DataKey) -> WrappedKey {
         let (nonce, mut sealed) = (random(), key.0.to_vec());
         let once = Nonce::assume_unique_for_key(nonce);
-        let done = wrapping(&self.0[0]).seal_in_place_append_tag(once, Aad::empty(), &mut sealed);
+        let done =
+            wrapping_key(&self.0[0]).seal_in_place_append_tag(once, Aad::empty(), &mut sealed);
         done.expect("a key is short");
         let parts = [
             self.fingerprint(),
@@ -114,7 +115,7 @@ impl NodeKeys {
             let mut sealed = sealed;
             let (nonce, rest) = sealed.split_first_chunk_mut()?;
             let nonce = Nonce::assume_unique_for_key(*nonce);
-            let opened = wrapping(key).open_in_place(nonce, Aad::empty(), rest);
+            let opened = wrapping_key(key).open_in_place(nonce, Aad::empty(), rest);
             opened.ok()?.first_chunk().copied()
         });
         opened.map(DataKey).ok_or_else(|| {
@@ -137,7 +138,7 @@ fn fingerprint(key: &[u8; KEY_BYTES]) -> String {
     hex(&derive(key, "tidemark: fingerprint of a node's key").as_ref()[..8])
 }
 
-fn wrapping(key: &[u8; KEY_BYTES]) -> LessSafeKey {
+fn wrapping_key(key: &[u8; KEY_BYTES]) -> LessSafeKey {
     let derived = derive(key, "tidemark: wrapping of a data key");
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, derived.as_ref()).expect("it has 32 bytes"))
 }

@@ -1,7 +1,7 @@
-//! A disk that encrypts all files of a node, and its keys.
+//! Encryption at rest for a node's files.
 //!
-//! The operator's [`NodeKeys`] wrap a directory's [`DataKey`], with which an [`EncryptedDisk`] encrypts the content of files.
-//! `docs/internals/decisions/0013-encryption.md` has the reasons, and `docs/internals/formats/files.md` the bytes.
+//! An [`EncryptedDisk`] encrypts files with the directory's [`DataKey`], which is itself encrypted with the operator's [`NodeKeys`].
+//! See `docs/internals/decisions/0013-encryption.md` for the design, and `docs/internals/formats/files.md` for the format.
 
 mod cipher;
 mod disk;

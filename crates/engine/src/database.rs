@@ -20,7 +20,7 @@ use crate::read::branch_view::{BranchView, StatePages};
 use crate::read::read_queue::{ReadPermit, ReadQueue};
 use crate::read::readers::{Reader, Readers};
 use crate::read::snapshot::Snapshot;
-use crate::read::time_slices::Turns;
+use crate::read::time_slices::CpuQueues;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
 use crate::state::shared::Shared;
@@ -45,8 +45,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database in `directory`, and identifies its position by the checksum of its pages. If no position
-    /// fits, no read is served. A large database is not read if it has stored hashes, so its damage shows only later.
+    /// Opens or creates the database in `directory`, and finds its position by matching the checksum of its pages. Without a match,
+    /// reads fail. A large database uses its stored page hashes instead of a scan, so damage is detected only on a later read.
     pub fn open(directory: &DiskPath, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
         directory
             .create_dir_all()
@@ -55,7 +55,7 @@ impl Database {
         let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
             directory: path.clone(),
         })?;
-        prepare(&path)?;
+        prepare_directory(&path)?;
         let shared = Arc::new(Shared::new(id, path, options.clone(), claim));
         let owner = Owner::open(Arc::clone(&shared))?;
         Ok(Opened {
@@ -63,7 +63,7 @@ impl Database {
                 readers: Readers::default(),
                 read_queue: ReadQueue::new(
                     options.readers_max,
-                    Turns::new(options.budget.sql_turns.clone()),
+                    CpuQueues::new(options.budget.sql_turns.clone()),
                 ),
                 verifying: AtomicBool::new(false),
                 shared,
@@ -90,7 +90,7 @@ impl Database {
         self.shared.position()
     }
 
-    /// Whether readers see pages that the files lack: see [`Owner::keep_dirty_pages`].
+    /// Whether some committed pages are only in memory, not yet in the WAL: see [`Owner::keep_dirty_pages`].
     pub fn has_dirty_pages(&self) -> bool {
         self.shared.has_dirty_pages()
     }
@@ -100,8 +100,8 @@ impl Database {
         self.shared.known.damage()
     }
 
-    /// Sets the branch view: while a branch's files are still empty, readers see `pages` at `position`. The caller has verified the
-    /// pages' checksum.
+    /// Lets a new branch serve reads while its own files are still empty: readers get `pages`, at `position`. The caller must have
+    /// verified the checksum of the pages.
     pub fn show(&self, position: Position, pages: Arc<dyn StatePages>) {
         drop(self.shared.show(BranchView { position, pages }));
     }
@@ -122,7 +122,7 @@ impl Database {
         self.read_for(None, statements, control, sink)
     }
 
-    /// Reads under a permit of [`Database::queue_read`]. `run_max` limits the time further than the permit does.
+    /// Runs a read that [`Database::queue_read`] admitted. It stops at the permit's deadline, or after `run_max` if earlier.
     pub fn read_in<S: ResultSink>(
         &self,
         permit: &ReadPermit,
@@ -143,7 +143,7 @@ impl Database {
     ) -> Result<Position, ReadError> {
         let shared = &self.shared;
         let position = shared.read_position().filter(|_| !shared.is_damaged());
-        let position = position.ok_or_else(|| shared.unreadable())?;
+        let position = position.ok_or_else(|| shared.damaged_error())?;
         let readers_max = shared.options.readers_max;
         let mut reader = self
             .readers
@@ -193,7 +193,7 @@ impl Database {
 }
 
 /// Puts the directory into a state in which SQLite may open the file.
-fn prepare(directory: &DiskPath) -> Result<(), OpenError> {
+fn prepare_directory(directory: &DiskPath) -> Result<(), OpenError> {
     for left_over in [MAIN_NEW.to_owned(), format!("{POSITIONS}.new")] {
         files::remove(&directory.join(left_over))?;
     }
@@ -239,7 +239,7 @@ pub(crate) fn read_on<S: ResultSink>(
     if let Err(error) = reader.sql.load_schema() {
         return (Err(error), Ok(()));
     }
-    reader.forget();
+    reader.clear_snapshot();
     let is_single = Sql::is_single(statements);
     if !is_single && let Err(error) = reader.sql.begin_read() {
         return (Err(RunError::Storage(error)), Ok(()));
@@ -260,11 +260,14 @@ pub(crate) fn run_on<S: ResultSink>(
     sink: &mut S,
 ) -> Result<(), RunError> {
     let Reader { sql, wal } = reader;
-    let located = || wal.lock().ok().and_then(|wal| wal.located());
+    let snapshot_info = || wal.lock().ok().and_then(|wal| wal.snapshot_info());
     let options = RunOptions {
-        pages_known: &|| located().map_or_else(|| shared.pages(), |located| located.pages),
+        pages_known: &|| {
+            snapshot_info().map_or_else(|| shared.pages(), |snapshot_info| snapshot_info.pages)
+        },
         seq_known: &|| {
-            let position = located().map_or_else(|| shared.position(), |at| Some(at.position));
+            let position =
+                snapshot_info().map_or_else(|| shared.position(), |at| Some(at.position));
             position.map_or(Seq::ZERO, |position| position.seq)
         },
         stays_open,
@@ -278,12 +281,12 @@ pub(crate) fn run_on<S: ResultSink>(
         sql.connection().cancel_on(Some(cancellation));
         let turns = permit.turns.as_ref();
         sql.connection()
-            .take_turns(turns.map(|it| it.begin(control.deadline)));
+            .set_time_slicer(turns.map(|it| it.begin(control.deadline)));
     }
     let ran = sql.run(Texts::of(statements), options, sink).map(|_| ());
     if permit.is_some() {
         sql.connection().cancel_on(None);
-        sql.connection().take_turns(None);
+        sql.connection().set_time_slicer(None);
     }
     // Check even after a success: some SQLite modules ignore a failed page read.
     if shared.is_damaged()
@@ -296,7 +299,7 @@ pub(crate) fn run_on<S: ResultSink>(
 
 pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) -> ReadError {
     match error {
-        _ if shared.is_damaged() => shared.unreadable(),
+        _ if shared.is_damaged() => shared.damaged_error(),
         RunError::NotReadOnly { statement } => ReadError::NotReadOnly { statement },
         RunError::Forbidden { .. } => unreachable!("statements of readers change no schema"),
         RunError::Sql(error) => error.into(),
@@ -306,7 +309,7 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
         },
         RunError::Deadline => ReadError::Deadline,
         // The database's position became unknown during the read, so no snapshot could be taken.
-        RunError::Storage(_) if shared.position().is_none() => shared.unreadable(),
+        RunError::Storage(_) if shared.position().is_none() => shared.damaged_error(),
         RunError::Storage(error) => error.into(),
     }
 }

@@ -170,7 +170,7 @@ pub enum ExecuteError {
     Budget { steps_max: u64 },
     #[error("the deadline passed while statements were running")]
     Deadline,
-    /// The transaction changed more pages than a record can hold.
+    /// The transaction changed too many pages to be replicated.
     #[error("transaction of {bytes} bytes or more exceeds the limit of {max}")]
     TooLarge {
         /// The size of the transaction when it was aborted.

@@ -104,8 +104,8 @@ pub(crate) fn on_each_disk(test: impl Fn(&DiskPath)) {
     }
 }
 
-/// Marks a closed database as damaged. It then has no position until a whole copy replaces it. Its files are kept under other
-/// names until then, because they may be the best copy that is left. A crash on the way leaves at least the mark.
+/// Marks a closed database as damaged, so that it is unusable until a full copy replaces it. Its files are renamed, not deleted, as
+/// they may be the best copy left. The marker is written first, in case of a crash.
 pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineError> {
     replace(directory, DAMAGED, reason.as_bytes())?;
     for name in [MAIN, WAL, POSITIONS] {
@@ -116,7 +116,7 @@ pub fn mark_damaged(directory: &DiskPath, reason: &str) -> Result<(), EngineErro
 }
 
 /// Removes the damage marker and the files that were set aside, once a complete copy has replaced them.
-pub(crate) fn unmark(directory: &DiskPath) -> Result<(), EngineError> {
+pub(crate) fn clear_damage_mark(directory: &DiskPath) -> Result<(), EngineError> {
     // The marker is removed last, so without it there is nothing to remove.
     if !is_marked_damaged(directory) {
         return Ok(());

@@ -1,10 +1,10 @@
-//! Runs SQL on libSQL, turns each write into a record of pages, and applies such records to a database's files.
+//! Runs SQL on libSQL, captures each write as a *record* of its changed pages, and applies such records to a database's files.
 //!
 //! One database is a directory with the files `main.db`, `main.db-wal`, `positions` and, if it is large, `hashes`.
 //! [`Database::open`] returns two handles:
 //!
-//! * The [`Owner`] is the only writer. It keeps the transactions that it has executed in memory until the cell has committed
-//!   them and [`Owner::apply_pending`] applies them. So no reader sees a write that may still be lost.
+//! * The [`Owner`] is the only writer. It keeps the transactions that it has executed in memory until Raft has committed them and
+//!   [`Owner::apply_pending`] applies them. So no reader sees a write that may still be lost.
 //! * The [`Database`] is shared by all readers. Every read reports the exact [`Position`] of its snapshot.
 //!
 //! ```text
@@ -75,7 +75,7 @@ pub use state::listeners::{Batch, Listener, ListenerGuard, Listeners};
 pub use tools::export::{FileError, SqliteFile};
 pub use tools::inspect::{Depth, Inspection, Stored, inspect};
 pub use tools::layout::table_layout;
-pub use tools::verify::{VERIFY_RATE, VERIFY_WAIT, VerifyError};
+pub use tools::verify::{VERIFY_RATE, VERIFY_TIMEOUT, VerifyError};
 
 #[doc(no_inline)]
 pub use tidemark_protocol::Position;

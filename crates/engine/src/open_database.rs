@@ -15,7 +15,7 @@ pub trait OpenDatabase: Send + Sync + 'static {
         self.database().damage().is_some()
     }
 
-    /// Whether the node waits to delete or replace the files. A long reader must then give up.
+    /// Whether the node is waiting to delete or replace the database's files. If so, a long read must abort.
     fn is_leaving(&self) -> bool;
 
     /// At a voter, waits until all transactions that are committed by now are applied.

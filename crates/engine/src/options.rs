@@ -92,8 +92,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns [`Limits::sql_length`] for a file. A file has literals where a request has parameters, and a blob literal takes
-    /// two digits for each byte.
+    /// Returns [`Limits::sql_length`] for an imported SQL file. It is higher, to fit the largest blob as a hex literal.
     pub(crate) fn script_sql_length(&self) -> u32 {
         self.length
             .saturating_mul(2)

@@ -1,37 +1,31 @@
-//! The owner is the only writer of a database.
+//! The *owner* is the only connection that writes a database's files.
 //!
 //! On the leader:
 //!
-//! 1. [`Owner::execute`] runs a request inside `BEGIN IMMEDIATE … COMMIT` on the *tip*: the applied state plus all pending
-//!    transactions. SQLite hands the changed pages to the overlay, and their hashes give the next position. The record is
-//!    encoded once. The overlay keeps these bytes, the log stores them and the replicas receive them.
-//! 2. The cell commits the record. Until then the transaction is *pending*.
-//! 3. [`Owner::apply_pending`] applies it and all earlier ones, so that readers see them. [`Owner::discard`] drops
-//!    pending transactions that will never be committed.
+//! 1. [`Owner::execute`] runs a request inside `BEGIN IMMEDIATE … COMMIT`. The changed pages go to an in-memory *overlay* instead of
+//!    the WAL, and are encoded as a transaction *record* for the Raft log and the replicas.
+//! 2. The transaction is *pending* until Raft commits it. Later requests run on the *tip*: the state after all pending transactions.
+//! 3. [`Owner::apply_pending`] makes committed transactions visible to readers. [`Owner::discard`] drops those that will never commit.
 //!
-//! On a follower or replica, [`Owner::apply`] takes committed records. It checks that each continues the one before and gives
-//! the checksum that it claims. Only then does it write them, as one WAL transaction.
+//! On a follower or replica, [`Owner::apply`] verifies the order and checksums of committed records, and writes them as one WAL
+//! transaction.
 //!
-//! # What is on disk when
+//! # Durability
 //!
-//! An apply writes a journal entry and WAL frames and syncs neither, because the log makes a transaction durable. It may also
-//! leave both for later ([`crate::state::dirty_pages`]). A crash of the process loses only those pages. A power loss may cut off the
-//! tail of both files. The content is then some state since the last checkpoint.
-//! If the journal no longer lists that state, the database is *unidentified*, and [`Owner::replay`] repairs it from
-//! [`Owner::durable`] on.
+//! Applying appends to the positions journal and the WAL, but syncs neither, because the Raft log is already durable. It may even
+//! defer both writes ([`crate::state::dirty_pages`]). So after a crash the files hold some state since the last checkpoint. If a
+//! power loss also cut that state's entry from the journal, the database is *unidentified*: its position is unknown.
+//! [`Owner::replay`] repairs it by replaying the Raft log from [`Owner::durable`].
 //!
-//! A checkpoint syncs the WAL before it copies the first page, so that a torn copy can be repeated from the WAL. It syncs the
-//! database file at its end. Only then does it rewrite the journal and advance [`Owner::durable`]. When the WAL starts over,
-//! SQLite writes and syncs its new header first.
+//! A checkpoint syncs the WAL, so that a torn copy can be redone, then copies the pages and syncs the database file. Only then does
+//! it rewrite the journal and advance [`Owner::durable`]. When the WAL restarts, SQLite first syncs its new header. For a large
+//! checkpoint, a [`Copier`](crate::Copier) does most of the work in the background while the owner keeps writing.
 //!
-//! Before a large checkpoint, a [`Copier`](crate::Copier) does most of that work on another thread. The owner keeps writing,
-//! but makes no checkpoint until the copier has ended.
+//! # Failures
 //!
-//! A transaction that reads a damaged page fails as a whole ([`crate::state::known_hashes`]). A checkpoint stops before such a page, and leaves
-//! the files as a crash would.
-//!
-//! After a failed write or sync, the content of the files is unknown. The owner then refuses everything until the database is
-//! opened again.
+//! A transaction that reads a damaged page fails as a whole ([`crate::state::known_hashes`]). A checkpoint stops before a damaged
+//! page, leaving the files as a crash would. After a failed write or sync, the owner is *poisoned*: all calls fail until the database
+//! is reopened.
 
 mod admission;
 mod apply;
@@ -79,7 +73,7 @@ use crate::files::positions_journal::Journal;
 use crate::files::sql_file::SqlFile;
 use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
-use crate::read::time_slices::Turns;
+use crate::read::time_slices::CpuQueues;
 use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, RunOutcome, Texts};
 use crate::state::known_hashes::Version;
@@ -91,7 +85,7 @@ const TIP_SWEEP_MIN: usize = 4096;
 const OPEN_BYTES: usize = 16 << 10;
 /// The estimated memory per WAL frame: its entries in the WAL index, the snapshot list and the old page hashes.
 const FRAME_BYTES: usize = 100;
-/// A database reserves no more than this. A few large ones must not make all others close.
+/// The most that one open database is charged to the memory budget, so that a few large ones do not evict all others.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// The only writer of a database. It is `Send` but not `Sync`.
@@ -109,7 +103,7 @@ pub struct Owner {
     /// What each pending transaction does to the hashes, oldest first.
     changes: VecDeque<Change>,
     /// The applied position, which readers see. `None` while the files match no known position.
-    acknowledged: Option<Position>,
+    applied_position: Option<Position>,
     /// The newest snapshot of the WAL.
     wal_key: WalKey,
     /// The version of the page hashes that the files hold. Pages of later versions are only in memory.
@@ -118,10 +112,10 @@ pub struct Owner {
     dirty_budget: Option<Pool>,
     admission: Option<Arc<dyn Admission>>,
     /// Shares the CPU with other databases. `None` for internal databases: any client may wait for them, so they never pause.
-    turns: Option<Turns>,
+    turns: Option<CpuQueues>,
     backfill: BackfillState,
-    /// The files are marked as damaged, so no checksum identifies them.
-    is_marked: bool,
+    /// Whether the directory has the damage marker file. If so, the database never gets a position.
+    has_damage_mark: bool,
     poison: Option<String>,
     interactive: Option<Interactive>,
     /// The memory reserved for the open database, excluding its connections.
@@ -135,7 +129,7 @@ impl Owner {
         let options = &shared.options;
         let main = files::main_path(&shared.path);
         let is_internal = shared.id.is_internal();
-        let turns = Turns::new(options.budget.sql_turns.clone());
+        let turns = CpuQueues::new(options.budget.sql_turns.clone());
         let turns = (!is_internal).then_some(turns);
         let memory = options.budget.transaction_bytes.clone();
         let memory = Reservation::empty(memory, Holder::of(shared.id));
@@ -160,8 +154,8 @@ impl Owner {
         let read = connection.run_internal(c"PRAGMA user_version");
         let hashed = {
             let mut wal = wal.lock().expect("nobody else has this lock yet");
-            // A replay that was interrupted leaves a mix of states, whose first page may count more pages than the last commit has.
-            // SQLite calls that corrupt, but it merely matches no position, and the next replay repairs it.
+            // After an interrupted Raft log replay, page 1 may claim more pages than exist, and SQLite reports corruption. Tolerate
+            // that if the WAL has frames: the database opens without a position, and the next replay repairs it.
             let has_frames = wal.inner().is_ok_and(|inner| inner.key().frames() > 0);
             if let Err(code) = read
                 && !(has_frames && code.primary() == Code::CORRUPT)
@@ -183,13 +177,13 @@ impl Owner {
             }
         };
         let (journal, identified) = identify(&shared, &hashes)?;
-        let is_marked = files::is_marked_damaged(&shared.path);
-        let acknowledged = identified.filter(|_| !is_marked);
+        let has_damage_mark = files::is_marked_damaged(&shared.path);
+        let applied_position = identified.filter(|_| !has_damage_mark);
         let hash_file = match stored {
             Some(file) => file,
             None => {
                 let mut file = HashFile::remove(&shared.path)?;
-                if acknowledged.is_some() {
+                if applied_position.is_some() {
                     file.create(hashes.as_slice(), Some(key).filter(|key| key.frames() > 0));
                 }
                 file
@@ -200,7 +194,7 @@ impl Owner {
         wal.lock()
             .expect("nobody else has this lock yet")
             .verify_with(Arc::clone(&shared.known));
-        shared.record(key, acknowledged, pages);
+        shared.record(key, applied_position, pages);
         let pool = options.budget.open_database_bytes.clone();
         let mut owner = Self {
             sql: OwnerConnection::default(),
@@ -211,14 +205,14 @@ impl Owner {
             tip,
             tip_pages_next_sweep: TIP_SWEEP_MIN,
             changes: VecDeque::new(),
-            acknowledged,
+            applied_position,
             wal_key: key,
             written: Version::default(),
             dirty_budget: None,
             admission: None,
             turns,
             backfill: BackfillState::after(key),
-            is_marked,
+            has_damage_mark,
             poison: None,
             interactive: None,
             shared,
@@ -238,12 +232,12 @@ impl Owner {
         self.memory.resize(bytes.min(RESERVED_BYTES_MAX));
     }
 
-    /// Returns the applied position, which readers see. It is `None` while the database is unidentified.
+    /// Returns the applied position, which readers see, or `None` if the files match no known position.
     pub fn position(&self) -> Option<Position> {
-        self.acknowledged
+        self.applied_position
     }
 
-    /// Returns the position after all pending transactions. It is `None` while the database is unidentified.
+    /// Returns the position after all pending transactions, or `None` if the files match no known position.
     pub fn tip(&self) -> Option<Position> {
         let pending = self
             .wal
@@ -252,7 +246,7 @@ impl Owner {
             .pending()
             .back()
             .map(|last| last.header().next);
-        pending.or(self.acknowledged)
+        pending.or(self.applied_position)
     }
 
     /// Sets the check that may refuse each later transaction before its record is built.
@@ -260,10 +254,10 @@ impl Owner {
         self.admission = Some(admission);
     }
 
-    /// Runs statements as one transaction on the newest state (the tip). Readers see it only once it is applied. Returns `None` if
-    /// nothing was written; the answer then still depends on the tip.
+    /// Runs statements as one transaction, on top of all uncommitted ones. Readers see it only once it is applied. Returns `None` if
+    /// nothing was written; the results may then still reflect uncommitted transactions.
     ///
-    /// A failure changes nothing. A lone `VACUUM` is a transaction like any other, and its record holds the whole database.
+    /// A failure changes nothing. A `VACUUM` on its own is allowed, and gives a transaction with every page of the database.
     pub fn execute<S: ResultSink>(
         &mut self,
         statements: &[Statement],
@@ -275,8 +269,8 @@ impl Owner {
         self.execute_input(input, Rights::ALL, stamp, control, sink)
     }
 
-    /// Like [`Owner::execute`], under `rules` and with a client's `rights`. A client without the right to write is refused
-    /// whatever it sends, because some statements that SQLite calls read-only do write.
+    /// Like [`Owner::execute`], with the given `rules` and the client's permissions. Without write permission every statement is
+    /// refused, because some that SQLite reports as read-only do write.
     pub fn execute_under<S: ResultSink>(
         &mut self,
         rules: Rules,
@@ -316,7 +310,7 @@ impl Owner {
             return Err(ExecuteError::Forbidden { right });
         }
         self.roll_back_open()?;
-        let base = self.ready_to_write()?;
+        let base = self.prepare_write()?;
         let ran = self.run_transaction(input, (base.seq, rights), control, sink);
         let sealed = self
             .end_transaction(ran, control)
@@ -331,7 +325,7 @@ impl Owner {
     }
 
     /// Checks that a transaction may begin, gives it the size limit of a request, and returns its base position.
-    fn ready_to_write(&mut self) -> Result<Position, ExecuteError> {
+    fn prepare_write(&mut self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
         self.connect()?;
         self.check_intact()?;
@@ -455,7 +449,7 @@ impl Owner {
         if is_dry_run {
             self.sql.roll_back().map_err(RunError::Storage)?;
         } else if !is_vacuum {
-            self.commit_for(count - 1, sink)?;
+            self.commit_request(count - 1, sink)?;
         }
         if let Some(last) = last_write {
             let sealed = self.lock().map_err(RunError::Storage)?.sealed_pages();
@@ -473,15 +467,15 @@ impl Owner {
     ) -> Result<RunOutcome, RunError> {
         let turns = self.turns.as_ref().filter(|_| !options.is_step_limited());
         let turns = turns.map(|turns| turns.begin(options.control.deadline));
-        self.sql.connection().take_turns(turns);
+        self.sql.connection().set_time_slicer(turns);
         let ran = self.sql.run(texts, options, sink);
-        self.sql.connection().take_turns(None);
+        self.sql.connection().set_time_slicer(None);
         ran
     }
 
     /// Commits a request. Full-text search writes rows at this point, and a deferred constraint may fail. Both change the
     /// client's counters.
-    fn commit_for<S: ResultSink>(
+    fn commit_request<S: ResultSink>(
         &mut self,
         statement: usize,
         sink: &mut S,
@@ -492,7 +486,7 @@ impl Owner {
             if let Err(RunError::Sql(error)) = &mut committed {
                 let mut state = state.clone();
                 if statement == 0 {
-                    // Outside of a transaction SQLite fails the statement itself, which then counts no rows.
+                    // Mimic autocommit mode, where a failed commit fails the statement itself, so its rows are not counted as changes.
                     let counters = &mut state.counters;
                     let changes = std::mem::take(&mut counters.changes);
                     counters.total_changes = counters.total_changes.wrapping_sub(changes);
@@ -532,7 +526,7 @@ impl Owner {
         stamp: &Stamp,
         answer: &[u8],
     ) -> Result<Transaction, ExecuteError> {
-        if let Err(source) = self.fill_growth(&mut pages, pages_after) {
+        if let Err(source) = self.zero_fill_new_pages(&mut pages, pages_after) {
             self.lock()?.invalidate();
             return Err(self.spill_error(source));
         }
@@ -576,9 +570,13 @@ impl Owner {
         at("keep a large transaction beside", &self.shared.path)(source).into()
     }
 
-    /// When the database grows, adds a zeroed page for each new page that the record lacks. Otherwise a copy that once had more pages
-    /// would differ from one that never had. SQLite writes them all, so this is a safeguard.
-    fn fill_growth(&self, pages: &mut TransactionBuilder, pages_after: u32) -> io::Result<()> {
+    /// Adds zeroed pages for any new pages that the transaction did not write. Otherwise a node whose file was once larger could keep
+    /// stale bytes there, and diverge. This is only a safeguard, as SQLite writes all new pages.
+    fn zero_fill_new_pages(
+        &self,
+        pages: &mut TransactionBuilder,
+        pages_after: u32,
+    ) -> io::Result<()> {
         if pages_after <= self.tip.page_count() {
             return Ok(());
         }
@@ -610,8 +608,7 @@ impl Owner {
         self.wal.lock().map_or(0, |wal| wal.bytes())
     }
 
-    /// Returns the last position that is durable in the database file. The log may be purged up to it, and the replay of an
-    /// unidentified database starts there.
+    /// Returns the last position that is synced in the database file. The Raft log may be purged up to it, and replay starts there.
     pub fn durable(&self) -> Position {
         self.journal.durable()
     }
@@ -686,13 +683,13 @@ impl Owner {
         // A panic inside a callback poisons the lock.
         self.wal
             .lock()
-            .map_err(|_| self.shared.poisoned("a panic inside the WAL"))
+            .map_err(|_| self.shared.poisoned_error("a panic inside the WAL"))
     }
 
     fn check_poison(&self) -> Result<(), EngineError> {
         match &self.poison {
             None => Ok(()),
-            Some(reason) => Err(self.shared.poisoned(reason)),
+            Some(reason) => Err(self.shared.poisoned_error(reason)),
         }
     }
 

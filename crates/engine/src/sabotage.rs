@@ -7,19 +7,19 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::ffi::{Code, InnerWal};
 
-/// A transaction is lost on its way to the files.
+/// Whether to inject a fault that drops the last transaction of each applied batch.
 pub(crate) fn loses_transaction() -> bool {
     fail_point!("sabotage::transaction", |_| true);
     false
 }
 
-/// The pages that are written are not those that were verified, and no comparison with their hashes notices.
+/// Whether to inject a fault that writes stale pages to the WAL, and disables the hash checks that would detect it.
 pub(crate) fn keeps_old_pages() -> bool {
     fail_point!("sabotage::frames", |_| true);
     false
 }
 
-/// Commits the pages with their old content. Writing no frames would not be a fault: readers would report the old position.
+/// Injects a fault: commits the pages with their old content, so that readers see stale data at the new position.
 pub(crate) fn write_old_pages(
     inner: &mut InnerWal,
     pages: &[(PageNo, &[u8; PAGE_SIZE])],

@@ -1,15 +1,14 @@
-//! Runs a request's statements on one connection, for the owner and the readers alike.
+//! Runs a request's statements on one connection, for both reads and writes.
 //!
-//! [`Sql`] is a connection with its prepared statements. [`Sql::run`] compiles the statements of one request, streams their
-//! rows into the sink, and then clears the parameters and limits. The caller begins and ends the transaction. [`client_state`]
-//! describes how the connection takes on the client's state meanwhile.
+//! [`Sql`] is a connection with its prepared statements. [`Sql::run`] compiles a request's statements, and streams their rows into a
+//! result sink. The caller begins and ends the transaction. Clients share connections, so [`client_state`] swaps their settings in
+//! and out.
 //!
-//! A request or a file may turn foreign keys off, as a migration that recreates a table must. [`Sql::run`] then ends with a
-//! check of all foreign keys, unless the client has a connection and can repair them later.
+//! If a request turns foreign keys off, as migrations do, [`Sql::run`] checks all of them at its end. Clients with a persistent
+//! connection are exempt, because they can fix violations in a later request.
 //!
-//! Requests follow D1's rules. A text may hold several statements, but only the last may have parameters, and their number must
-//! match the values. A text without a statement is an error, even among other texts: its values would be lost, and the results
-//! would no longer line up with the texts.
+//! A request is a list of SQL strings (*texts*), under D1's rules. A text may hold several statements, but only the last may have
+//! parameters, and each needs exactly one value. A text with no statement is an error, as results would no longer line up with texts.
 
 pub(crate) mod affinity;
 mod alter_table;
@@ -44,7 +43,7 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 use self::errors::own_error;
-pub(crate) use self::errors::{engine_error, failure, zero_byte};
+pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
 pub(crate) use self::request_texts::Texts;
 use self::run::Run;
 use self::temporary::HAD_TEMPORARY;
@@ -76,7 +75,7 @@ pub(crate) enum Access {
 pub(crate) struct RunOptions<'a> {
     pub(crate) access: Access,
     pub(crate) rules: Rules,
-    /// The client's rights. Readers ignore them, because they cannot write.
+    /// The client's permissions. Read-only connections ignore them.
     pub(crate) rights: Rights,
     pub(crate) control: &'a Control,
     /// Returns the page count before the first write, without asking SQLite.
@@ -90,7 +89,7 @@ pub(crate) struct RunOptions<'a> {
 }
 
 impl<'a> RunOptions<'a> {
-    /// Grants all rights and reports an empty database, which only statistics and PRAGMAs would show.
+    /// Returns options with all permissions. The page count and sequence number are 0, which affects only statistics and PRAGMAs.
     pub(crate) fn new(access: Access, rules: Rules, control: &'a Control) -> Self {
         Self {
             access,
@@ -148,16 +147,16 @@ pub(crate) struct Sql {
     has_temporary: bool,
     /// A savepoint was compiled in this transaction.
     has_savepoints: bool,
-    /// A savepoint statement was compiled since [`Sql::take_savepoint`].
+    /// A savepoint statement was compiled since [`Sql::take_savepoint_flag`].
     has_new_savepoint: bool,
     /// Foreign keys are not checked, because the rows were valid at their source.
-    trusts_references: bool,
+    skips_foreign_keys: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
     cache_kib: u32,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
-    /// See [`Sql::use_schema`].
+    /// The schema version for which the cached statements are valid: see [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
     unreported: PendingMetrics,
     connection: Connection,
@@ -167,21 +166,21 @@ pub(crate) struct Sql {
 pub(crate) struct RunOutcome {
     pub(crate) count: usize,
     /// The last statement, if it writes. The sink's `end_statement` is still to be called for it.
-    pub(crate) last_write: Option<Uncommitted>,
+    pub(crate) last_write: Option<PendingStatistics>,
     /// The statements were only explained or described. What libSQL wrote while compiling them was undone, and needs no commit.
     pub(crate) is_dry_run: bool,
 }
 
-/// The last statement of a request, if it writes. Its statistics wait for the commit, which gives the page count for free.
-/// Asking SQLite would cost as much as the statement, because a PRAGMA is compiled each time it runs.
+/// The statistics of a request's final write statement, held back until the commit supplies the new page count. Running
+/// `PRAGMA page_count` instead would cost as much as the statement, because a PRAGMA is recompiled on each run.
 #[derive(Debug)]
-pub(crate) struct Uncommitted {
+pub(crate) struct PendingStatistics {
     /// Incomplete: the fields that depend on the page count are set after the commit.
     statistics: StatementStatistics,
     pages_before: u32,
 }
 
-impl Uncommitted {
+impl PendingStatistics {
     /// Reports the end of the statement to the sink.
     pub(crate) fn end<S: ResultSink>(self, pages: u32, sink: &mut S) -> Result<(), AnswerLimit> {
         let Self {
@@ -209,7 +208,7 @@ impl Sql {
             has_temporary: false,
             has_savepoints: false,
             has_new_savepoint: false,
-            trusts_references: false,
+            skips_foreign_keys: false,
             ran_volatile: false,
             cache_kib,
             loaded_schema_bytes: None,
@@ -231,8 +230,8 @@ impl Sql {
     }
 
     /// Stops checking foreign keys, for rows that were valid at their source.
-    pub(crate) fn trust_references(&mut self) -> Result<(), EngineError> {
-        self.trusts_references = true;
+    pub(crate) fn skip_foreign_keys(&mut self) -> Result<(), EngineError> {
+        self.skips_foreign_keys = true;
         self.connection
             .run_internal(c"PRAGMA foreign_keys=0")
             .map_err(|code| engine_error(&self.connection, code, "turn foreign keys off"))
@@ -244,7 +243,7 @@ impl Sql {
     }
 
     /// Whether a savepoint was set, released or rolled back to since the last call.
-    pub(crate) fn take_savepoint(&mut self) -> bool {
+    pub(crate) fn take_savepoint_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_new_savepoint)
     }
 
@@ -289,7 +288,7 @@ impl Sql {
             .as_ref()
             .is_some_and(|state| state.settings.contains_key(HAD_TEMPORARY));
         if let Some(state) = client {
-            self.adopt(state).map_err(RunError::Storage)?;
+            self.apply_client_state(state).map_err(RunError::Storage)?;
         }
         self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
@@ -303,7 +302,7 @@ impl Sql {
             })
             .and_then(|()| match run.statement {
                 0 => Err(RunError::Sql(own_error(NO_STATEMENT, 0))),
-                count if run.has_begun => Err(RunError::Sql(own_error(NO_COMMIT, count - 1))),
+                count if run.has_open_begin => Err(RunError::Sql(own_error(NO_COMMIT, count - 1))),
                 count => Ok(count),
             })
             .and_then(|count| {
@@ -313,7 +312,7 @@ impl Sql {
                 let unchecked = options.access == Access::Write
                     && run.skipped_foreign_keys
                     && !is_connected
-                    && !self.trusts_references;
+                    && !self.skips_foreign_keys;
                 if unchecked {
                     self.check_foreign_keys(count - 1)?;
                 }
@@ -351,6 +350,6 @@ impl Sql {
 
 impl Drop for Sql {
     fn drop(&mut self) {
-        self.unreported.report(self.connection.take_page_uses());
+        self.unreported.report(self.connection.take_cache_stats());
     }
 }

@@ -43,8 +43,8 @@ pub struct GatewayConfig {
     pub keyring: Keyring,
     /// The apps whose end users may call named statements, and the folder for their issuers' keys.
     pub apps: Option<(Apps, DiskPath)>,
-    /// The base URLs at which other nodes reach this one. Without tokens, a read must name one of their hosts or a loopback address,
-    /// because anybody can point another name at this machine.
+    /// The base URLs at which other nodes reach this one. To prevent DNS rebinding, a node without tokens accepts a GET only if its
+    /// `Host` is one of these or a loopback address.
     pub urls: Vec<String>,
     /// The origins that are allowed by CORS.
     pub origins: Vec<Origin>,

@@ -1,8 +1,7 @@
-//! Sends queries straight to their handlers, and all other requests through the router.
+//! Dispatches HTTP requests, with a fast path for queries that bypasses axum's router.
 //!
-//! The router searches all paths, extracts the names piece by piece, and boxes the answer. That costs a tenth of a
-//! point read. Nearly every request is a query, so the paths of queries are matched first. The handlers are the same
-//! either way, and an unusual spelling, such as an encoded name, goes through the router.
+//! Nearly every request is a query, and the router costs about a tenth of a point read. So query paths are matched by hand first. All
+//! other requests go through the router, including queries with unusual paths, such as a percent-encoded name.
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -38,7 +37,7 @@ pub trait Api: Send + Sync {
 
     /// Lets the API rewrite a refusal that the gateway made before routing, so that the client tries again. Returns whether the
     /// response was changed.
-    fn invite_retry(&self, _request: &HeaderMap, _response: &mut Response) -> bool {
+    fn make_retryable(&self, _request: &HeaderMap, _response: &mut Response) -> bool {
         false
     }
 }
@@ -97,10 +96,10 @@ impl Dispatch {
         &self.gateway.compressor
     }
 
-    pub(crate) fn invite_retry(&self, request: &HeaderMap, response: &mut Response) -> bool {
+    pub(crate) fn make_retryable(&self, request: &HeaderMap, response: &mut Response) -> bool {
         self.apis
             .iter()
-            .any(|api| api.invite_retry(request, response))
+            .any(|api| api.make_retryable(request, response))
     }
 
     fn find_handler(&self, mut request: Request) -> BoxFuture<'_, Response> {
@@ -125,7 +124,7 @@ impl Dispatch {
     {
         let mut response = self.find_handler(request.map(Body::new)).await;
         if response.status() == StatusCode::FAILED_DEPENDENCY {
-            // Send this node's time. Otherwise every retry of a client whose clock is behind would seem too old.
+            // Send this node's time, so that a client with a slow clock can correct it. Otherwise its retries look expired.
             let now = HeaderValue::from(self.gateway.environment.clock.unix_ms());
             response.headers_mut().entry(CLOCK).or_insert(now);
         }

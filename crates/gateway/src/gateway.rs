@@ -172,7 +172,7 @@ impl Gateway {
     }
 
     /// Rewrites the error of an import, export or dump whose database was moved or deleted meanwhile.
-    pub fn explain_move(&self, database: DatabaseId, mut failure: Failure) -> Failure {
+    pub fn explain_if_moved(&self, database: DatabaseId, mut failure: Failure) -> Failure {
         let has_left = failure.kind == FailureKind::NoDatabase
             || (failure.kind == FailureKind::Unavailable && self.names.name(database).is_none());
         if has_left && self.directory.has_cells() {
@@ -207,7 +207,7 @@ impl Gateway {
         let (who, permissions) = self.authenticator.check(head, now, is_revoked);
         self.guard
             .caller(route, who, permissions)
-            .entered_at(self.entry_region(head))
+            .with_entry_region(self.entry_region(head))
     }
 
     /// Returns the region of the node that has forwarded a request. The header is signed, so a client cannot forge it.
@@ -222,10 +222,9 @@ impl Gateway {
             .caller(route, Principal::Link, Ok(Permissions::All))
     }
 
-    /// Runs `work` for a request: checks its token, takes a permit, and turns any failure into an envelope.
+    /// Runs the handler `work`, after checking the token and taking a request permit. A failure becomes D1's JSON error response.
     ///
-    /// Trap: the futures of handlers are large, and an `async fn` that takes one holds it twice. So `work` is boxed
-    /// here, before anything is awaited.
+    /// This is not an `async fn`, which would store the large future `work` twice. Instead, `work` is boxed at once.
     pub fn answer(
         &self,
         caller: &Caller<'_>,

@@ -1,31 +1,26 @@
-//! What the HTTP APIs of a node share: connections, tokens, admission and metrics, over any [`tidemark_protocol::Node`].
+//! The HTTP server of every voter and replica: connections, tokens, admission control and metrics, over a [`tidemark_protocol::Node`].
 //!
 //! A query takes these steps:
 //!
 //! 1. [`serve()`] accepts the connection, and [`Dispatch`] finds the handler.
-//! 2. `gateway` counts the request, checks its token (`access`) and admits it. It turns any failure, even a panic, into an
-//!    envelope.
+//! 2. `gateway` checks the token (`access`) and the limits. It turns any failure, even a panic, into an error response.
 //! 3. `http` reads the headers and the body, and `sql_request` parses the statements.
-//! 4. [`tidemark_router`] runs them at this node, or forwards the request unchanged to the leader of the database's cell.
-//! 5. `http::envelope` wraps the node's bytes in D1's envelope. A Worker's binding gets them bare.
+//! 4. [`tidemark_router`] runs them at this node, or forwards the request unchanged to the database's leader.
+//! 5. `http::envelope` wraps the result in the *envelope*, the JSON object around each response of Cloudflare D1's REST API.
 //!
 //! The handlers are in the crates `tidemark-d1`, `tidemark-hrana` and `tidemark-live`. Each implements [`Api`], and [`router`] joins
 //! them. This crate itself serves only the health checks, the metrics, the console and the OpenAPI description.
 //!
-//! An `async fn` is compiled again in each crate that awaits it. So the large ones here return a boxed future, unless every query
-//! would pay for the box.
+//! To save compile time, large async functions off the hot path return a boxed future. Otherwise each calling crate would recompile them.
 //!
 //! Invariants:
-//! - Every answer of this crate under `/client/` and `/tidemark/v1/` is an envelope, whatever went wrong, and so is the answer
-//!   to an unknown path or method. These are not envelopes: answers to a Worker's binding and to libSQL's clients, exported
-//!   files, `/health`, `/metrics`, a successful `/ready`, the HTTP library's answer to bytes that are not HTTP, another node's
-//!   answer to a forwarded request, and the paths of merged routers.
-//! - A 5xx means that nothing happened, because D1's clients retry it blindly. Once a write has reached the node or left for
-//!   another, only that node's own answer may claim so. Without one, the failure is
-//!   [`tidemark_protocol::FailureKind::Unknown`].
-//! - A request is forwarded only by the node that the client asked. A move makes two exceptions: the rest of a Hrana
-//!   request, and the poll of a job that stayed behind.
-//! - The same code serves voters and replicas.
+//! - Responses under `/client/` and `/tidemark/v1/`, and to unknown paths or methods, are envelopes, even after an error. Exempt are
+//!   a Worker's binding, libSQL's clients, exported files, `/health`, `/metrics`, a successful `/ready`, invalid HTTP, responses
+//!   relayed from another node, and merged routers.
+//! - A 5xx status means that the request had no effect, because D1's clients retry it blindly. If a write was submitted or forwarded
+//!   and no result came back, the failure is [`tidemark_protocol::FailureKind::Unknown`] instead.
+//! - A forwarded request is not forwarded again, unless its database has moved to another cell. Then the rest of a Hrana request, or
+//!   a poll for an import or export, may be.
 
 #![allow(
     missing_debug_implementations,

@@ -78,7 +78,7 @@ pub(crate) async fn metrics(
     text::encode(&mut out, &gateway.registry).expect("a String takes every write");
     // A collector with any other query string gets all metrics.
     if let Some(family) = query.ok().and_then(|Query(query)| query.family) {
-        out = exposition::only(&out, &family);
+        out = exposition::filter_family(&out, &family);
     }
     if exposition::is_plain_wanted(&headers) {
         let out = exposition::plain(&out);

@@ -11,7 +11,7 @@ use crate::gateway::Gateway;
 use crate::http::options::RequestOptions;
 
 /// Whether a new database belongs in this node's cell: it is the only cell, or the forwarding node has chosen it.
-pub fn is_placed(gateway: &Gateway, head: &Parts, options: &RequestOptions) -> bool {
+pub fn is_cell_chosen(gateway: &Gateway, head: &Parts, options: &RequestOptions) -> bool {
     !gateway.directory.has_cells()
         || (options.forwarded && head.headers.contains_key(headers::CELL))
 }
@@ -47,7 +47,7 @@ pub fn choose_cell<'r>(
         let jurisdiction = create.jurisdiction.as_deref();
         match cells.choose(&create.name, jurisdiction, &wanted, near, &gateway.regions) {
             Ok(chosen) => Ok(chosen.id),
-            // An earlier attempt may have succeeded before the cell was drained. The home cell has its stored answer.
+            // This may be a retry that succeeded before the cell was drained, so let the home cell look for a stored response.
             Err(_) if options.request.is_some() && cell.is_some_and(|it| it != CellId::HOME) => {
                 Ok(CellId::HOME)
             }

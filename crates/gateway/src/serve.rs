@@ -1,19 +1,13 @@
-//! Accepts connections, and shuts them down gracefully.
+//! Accepts HTTP connections, and shuts them down gracefully. HTTP/2 is served by [`http2`], with the same limits.
 //!
-//! The server stops in three steps:
+//! Closing an idle HTTP/1.1 connection can reset a request that is just being sent. To make that rare, shutdown has three phases:
 //!
-//! 1. For [`ServeConfig::farewell`] it serves as before, but closes each connection after its answer, and `/ready`
-//!    fails. Clients and load balancers turn to other nodes by themselves.
-//! 2. It stops accepting. Open connections have [`LAST_WAIT`] for one more request, since some have just been made.
-//! 3. It closes idle connections, and busy ones finish their request. After [`ServeConfig::drain`] it cuts the rest.
+//! 1. For [`ServeConfig::farewell`], the server keeps serving, but responds with `Connection: close` and fails `/ready`. Clients and
+//!    load balancers switch to other nodes.
+//! 2. It stops accepting. Open connections get [`LAST_REQUEST_TIMEOUT`] to send one more request.
+//! 3. It closes idle connections and lets requests in flight finish. After [`ServeConfig::drain`], it aborts the rest.
 //!
-//! A client's WebSocket or stream releases its connection permit, and holds one from [`crate::http::sockets`] instead. Stopping waits
-//! for neither: step 3 ends them.
-//!
-//! A TLS client may choose HTTP/2, which [`http2`] serves with the same bounds and steps.
-//!
-//! Trap: HTTP/1.1 cannot close an idle connection without the risk that a request is just on its way, and meets a
-//! reset. Step 1 makes that rare, because clients that send often have left by then.
+//! Shutdown does not wait for WebSockets and long-lived streams ([`crate::http::sockets`]): phase 3 ends them.
 
 mod bounded_stream;
 mod header_timer;
@@ -64,15 +58,15 @@ use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
 
 /// How long to wait after a failed accept: out of file descriptors, most likely.
-const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long open connections are still served after accepting stops, so that new ones can send their first request.
-const LAST_WAIT: Duration = Duration::from_millis(100);
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long the client of a stream has to receive its last message at shutdown.
-const LAST_MESSAGE_WAIT: Duration = Duration::from_millis(100);
+const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the client of a closed WebSocket may be silent before the node stops reading from it.
-const LINGER_SILENCE: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are discarded at a time.
 const DISCARDED_BYTES: usize = 16 << 10;
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
@@ -124,7 +118,7 @@ pub async fn serve<L: Listen>(
     }
     let service = Service {
         dispatch,
-        way: None,
+        tls_info: None,
         stopping: Arc::default(),
         streams: budget.http2_streams.clone(),
         slot: Arc::default(),
@@ -156,16 +150,16 @@ pub async fn serve<L: Listen>(
             Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept a connection");
-                sleep(ACCEPT_RETRY_WAIT).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let slot = Arc::new(Mutex::new(Slot {
+        let slot = Arc::new(Mutex::new(ConnectionState {
             connection: Some(permit),
-            ..Slot::default()
+            ..ConnectionState::default()
         }));
         let service = Service {
-            way: L::connection_info(&stream),
+            tls_info: L::connection_info(&stream),
             slot: Arc::clone(&slot),
             ..service.clone()
         };
@@ -187,7 +181,7 @@ pub async fn serve<L: Listen>(
         });
     }
     drop(listener);
-    sleep(LAST_WAIT).await;
+    sleep(LAST_REQUEST_TIMEOUT).await;
     closing.cancel();
     connections.close();
     if timeout(config.drain, connections.wait()).await.is_err() {
@@ -206,7 +200,7 @@ pub async fn serve<L: Listen>(
 
 async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, Permit)> {
     let permit = budget.connections.reserve(1).await;
-    budget.file_handles.room_to_accept().await;
+    budget.file_handles.wait_to_accept().await;
     Ok((listener.accept().await?, permit))
 }
 
@@ -215,17 +209,17 @@ async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, 
 struct Service {
     dispatch: Dispatch,
     /// Tells whether the connection is encrypted. It is `None` on a listener without TLS.
-    way: Option<ConnectionInfo>,
-    /// The server is stopping. Checking a cancellation token would take a lock that all connections share.
+    tls_info: Option<ConnectionInfo>,
+    /// Set at shutdown. It is an atomic, because checking a cancellation token takes a lock that all connections share.
     stopping: Arc<AtomicBool>,
     /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
     streams: WaitingPool,
-    slot: Arc<Mutex<Slot>>,
+    slot: Arc<Mutex<ConnectionState>>,
 }
 
 /// A connection's protocol and permit. It holds either a connection permit or a socket permit.
 #[derive(Default)]
-struct Slot {
+struct ConnectionState {
     connection: Option<Permit>,
     /// The permit of the last WebSocket or stream on this connection.
     socket: Option<SocketPermit>,
@@ -244,16 +238,16 @@ impl Service {
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
         let asks_for_readiness = matches!(request.uri().path().strip_prefix(READY), Some("" | "/"));
-        let transport = self.way.as_ref().map(ConnectionInfo::transport);
+        let transport = self.tls_info.as_ref().map(ConnectionInfo::transport);
         if transport == Some(Transport::PlainForbidden) {
-            return Ok(plain_is_refused());
+            return Ok(refuse_plain_http());
         }
         // Routes between nodes may check the client certificate, so attach the TLS details. Queries do not need them.
         let is_own = request.uri().path().starts_with(OWN);
-        if let Some(way) = &self.way
+        if let Some(tls_info) = &self.tls_info
             && is_own
         {
-            request.extensions_mut().insert(way.clone());
+            request.extensions_mut().insert(tls_info.clone());
         }
         let is_long = request
             .body()
@@ -324,7 +318,7 @@ fn may_compress(response: &Response) -> bool {
 
 /// Refuses plain HTTP from a client that must use TLS, and ends the connection. Anybody on the path could read the
 /// request, so the node does nothing with it.
-fn plain_is_refused() -> Response {
+fn refuse_plain_http() -> Response {
     let text =
         "This node takes plain HTTP from nobody, or from its own machine alone: ask https://";
     let mut response = envelope::failure(&Failure::new(FailureKind::Forbidden, text));
@@ -346,7 +340,7 @@ struct StopSignals {
     cut: CancellationToken,
 }
 
-/// Serves one connection. Boxed, so that HTTP is compiled here and once, not for each kind of listener in its user's crate.
+/// Serves one connection. The stream and future are boxed, so that hyper is compiled once and not for each listener type.
 #[inline(never)]
 fn connection(
     stream: Box<dyn Io>,
@@ -354,7 +348,11 @@ fn connection(
     signals: StopSignals,
     config: ServeConfig,
 ) -> BoxFuture<'static, ()> {
-    if service.way.as_ref().is_some_and(ConnectionInfo::is_http2) {
+    if service
+        .tls_info
+        .as_ref()
+        .is_some_and(ConnectionInfo::is_http2)
+    {
         service.slot.lock().protocol = Protocol::Http2;
         let stream = Box::new(service.bounded(stream, config.write_wait));
         return Box::pin(eager(http2::serve(stream, service, signals, config)));
@@ -381,7 +379,7 @@ fn connection(
 async fn linger(mut stream: Box<dyn Io>) -> io::Result<()> {
     stream.shutdown().await?;
     let mut discarded = vec![0; DISCARDED_BYTES];
-    while timeout(LINGER_SILENCE, stream.read(&mut discarded)).await?? > 0 {}
+    while timeout(LINGER_TIMEOUT, stream.read(&mut discarded)).await?? > 0 {}
     Ok(())
 }
 
@@ -393,7 +391,7 @@ async fn serve_http(
 ) {
     let slot = Arc::clone(&service.slot);
     let stream = service.bounded(stream, config.write_wait);
-    // Requests clone this one `Arc`, and not those inside it, which all threads share.
+    // Use one `Arc` per connection, so that requests do not contend on the reference counts that all threads share.
     let service = Arc::new(service);
     let service = service_fn(move |request| Arc::clone(&service).answer(request));
     let connection = http1::Builder::new()
@@ -410,7 +408,7 @@ async fn serve_http(
             let is_stream = slot.lock().socket.is_some();
             tokio::select! {
                 ended = connection => ended,
-                () = sleep(LAST_MESSAGE_WAIT), if is_stream => return,
+                () = sleep(LAST_MESSAGE_TIMEOUT), if is_stream => return,
                 () = signals.cut.cancelled() => return,
             }
         }

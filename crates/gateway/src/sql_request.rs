@@ -113,7 +113,7 @@ impl Routable for SqlRequest<'_> {
         let (gateway, caller, is_query) = (self.gateway, self.caller, self.is_query());
         // Parse first, so that a malformed request is not forwarded.
         let bounds = gateway.admission.limits().query;
-        let statements = parsed(self.body, self.parse, options.form, bounds).await?;
+        let statements = parse_body(self.body, self.parse, options.form, bounds).await?;
         let database = match caller.resolve(self.database, options) {
             // The catalogue is the internal database that lists all others.
             Some(DatabaseId::CATALOGUE) => return Err(no_database(self.database)),
@@ -239,7 +239,7 @@ pub fn reused_request_id() -> Failure {
 }
 
 /// Parses a body. A large one is parsed on a blocking thread, so that it does not stall the async runtime.
-async fn parsed(
+async fn parse_body(
     body: &Bytes,
     parse: Parser,
     form: ValueForm,
@@ -250,11 +250,11 @@ async fn parsed(
     }
     let body = body.clone();
     let parsed = spawn_blocking(move || parse(&body, form, &bounds)).await;
-    // The node has not seen the request yet, so a panic here becomes an internal error.
+    // No statement has run yet, so it is safe to propagate a panic, which the gateway reports as an internal error.
     Ok(parsed.expect("the parser does not panic")?)
 }
 
-/// Ignores the body and returns a trivial read. Every answer has the bookmark of its state, so any read serves.
+/// A `Parser` for probes: ignores the body and returns `SELECT 1`, whose response carries the current bookmark.
 fn any_read(_: &[u8], _: ValueForm, _: &QueryBounds) -> Result<Vec<Statement>, BadQuery> {
     Ok(vec![without_params("SELECT 1")])
 }

@@ -1,12 +1,10 @@
-//! Counts the queries of this node's databases, by hour and by query text, for D1's analytics.
+//! Query statistics for D1's analytics, by database, hour and query text.
 //!
-//! A node counts the requests that it ran itself. A forwarded request counts where it ran, and a replayed answer does not count. A
-//! query is a text with its literals replaced ([`text`]), and a batch is one query. The counters are kept in memory since the node
-//! started, for 31 days as in D1. The oldest hours are dropped earlier if they exceed their memory pool. If an hour has too many
-//! distinct queries, the rest count only in its totals.
+//! A node counts only the requests that it executed, not those that it forwarded or answered from a stored response. Queries are
+//! grouped by their SQL with the literals removed ([`text`]), and a batch is one query. If an hour has too many distinct queries, the
+//! rest count only in its totals. The counters stay in memory for 31 days, or less if they exceed their memory pool.
 //!
-//! Every query passes here twice, so both paths are short. A recent text is looked up by its hash. Counting locks only
-//! one hour of one database, so databases wait for each other only at the first request of an hour.
+//! This code runs for every query. So normalized SQL is cached by hash, and each database has its own lock for each hour.
 
 mod text;
 mod totals;

@@ -1,8 +1,8 @@
 //! Creates databases from templates: when a request asks for one, and on first use.
 //!
 //! A token may name a template. If a request with such a token is for a database that does not exist, the receiving node creates it
-//! before the handler runs. It sends the leader the same `PUT` that a client could send, so the leader checks the token too, and no
-//! protocol needs to know of first use.
+//! before the handler runs. To do so, it sends the leader an ordinary `PUT` request with the client's token. The handlers of the APIs
+//! need no code for this.
 
 use std::time::Duration;
 
@@ -30,10 +30,10 @@ use crate::http::options::RequestOptions;
 use crate::http::paths::{self, APPS, OWN};
 use crate::http::peer_failure::refusal;
 use crate::metrics::Route;
-use crate::placement::{choose_cell, is_placed};
+use crate::placement::{choose_cell, is_cell_chosen};
 
 /// The delay between attempts to create a database on first use, for example during an election.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn ensure_at_leader<'r>(
     gateway: &'r Gateway,
@@ -72,7 +72,7 @@ pub fn place<'r>(
 ) -> BoxFuture<'r, Result<CellId, Failure>> {
     Box::pin(async move {
         caller.check_template(from)?;
-        if is_placed(gateway, head, options) {
+        if is_cell_chosen(gateway, head, options) {
             return Ok(gateway.directory.own());
         }
         let found = gateway.directory.find(&from.template, options.deadline);
@@ -108,7 +108,8 @@ pub fn on_first_use<'r>(
         let name = of_user.or_else(|| paths::database_of(head));
         let name = name.filter(|_| is_first_node && uses_content(caller.route));
         // Leave an invalid or forbidden name for the handler to refuse.
-        let Some(name) = name.filter(|name| check_name(name).is_ok() && caller.may_name(&[name]))
+        let Some(name) =
+            name.filter(|name| check_name(name).is_ok() && caller.may_access_named(&[name]))
         else {
             return Ok(());
         };
@@ -126,7 +127,7 @@ pub fn on_first_use<'r>(
             return Ok(());
         }
         let created = create_missing(gateway, caller, head, &name, &options).await;
-        created.map_err(|failure| not_run(&name, failure))
+        created.map_err(|failure| creation_error(&name, failure))
     })
 }
 
@@ -156,15 +157,15 @@ async fn create_missing(
             failure.kind,
             FailureKind::Unavailable | FailureKind::Unknown
         ) && !is_outage(&failure);
-        if !is_transient || options.deadline.remaining() < 4 * PAUSE {
+        if !is_transient || options.deadline.remaining() < 4 * RETRY_DELAY {
             return Err(failure);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Turns a failed creation into the error of the request that triggered it, which certainly has not run.
-fn not_run(name: &str, failure: Failure) -> Failure {
+fn creation_error(name: &str, failure: Failure) -> Failure {
     let begin = format!(
         "the request did not run, because database '{name}' could not be created from the token's template"
     );
@@ -182,7 +183,7 @@ fn not_run(name: &str, failure: Failure) -> Failure {
     }
 }
 
-/// Whether a route reads or writes rows. The others must not create the database that they describe, change or delete.
+/// Whether a route reads or writes rows. Only such routes create a missing database on first use.
 fn uses_content(route: Route) -> bool {
     matches!(
         route,

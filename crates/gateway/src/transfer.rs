@@ -11,7 +11,7 @@ use tidemark_protocol::Failure;
 pub use self::spool::{Spool, SpoolConfig};
 
 /// How long a poll waits for its job to end. D1's clients poll again at once.
-pub const POLL_WAIT: Duration = Duration::from_secs(1);
+pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The spool of a node, and the budget that limits its transfers.
 pub struct TransferResources {
@@ -38,7 +38,7 @@ impl TransferResources {
             let max = pool.size();
             let text =
                 format!("{max} imports and exports are running on this node, which is the limit");
-            Failure::overloaded(text).retry_after(POLL_WAIT)
+            Failure::overloaded(text).retry_after(LONG_POLL_TIMEOUT)
         })
     }
 
@@ -48,7 +48,7 @@ impl TransferResources {
         pool.try_reserve(Holder::NODE, 1).ok_or_else(|| {
             let max = pool.size();
             let text = format!("{max} files are coming in to this node, which is the limit");
-            Failure::overloaded(text).retry_after(POLL_WAIT)
+            Failure::overloaded(text).retry_after(LONG_POLL_TIMEOUT)
         })
     }
 }

@@ -1,8 +1,8 @@
 //! Counts the usage of each database at this node, for billing.
 //!
-//! A request counts at the node that runs it, for the region of the node that first received it. A replayed answer does not count.
-//! The counts wait in memory until the next whole minute, and are then added to the file of their day ([`files`]). So a crash loses
-//! at most a minute, and nothing counts twice. Only what is on disk is reported, so a reported total never shrinks.
+//! The node that executes a request counts it, under the region where the client's request arrived. A retry that gets a stored
+//! response is not counted. Once a minute, the counts are appended to the day's file ([`files`]), so a crash loses at most a minute.
+//! Reports include only saved counts, so a reported total never shrinks.
 
 mod files;
 

@@ -13,7 +13,7 @@ mod test_voter;
 
 pub use archive::{
     Archive, ArchiveConfig, FOLDER, Gap, HistoryError, PAGES, PastPages, PastState, Peer,
-    REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, StateAtTime, history_is_of_deleted,
-    history_is_whole, inherit_history, routes,
+    REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, StateAtTime, history_is_whole,
+    inherit_history, is_history_marked_deleted, routes,
 };
 pub use databases::Databases;

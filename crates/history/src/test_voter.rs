@@ -1,4 +1,4 @@
-//! A stand-in for a voter: databases of the engine, whose transactions are committed at once and recorded in an archive.
+//! A fake voter for tests, without Raft: it commits transactions immediately and records them in an archive.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,8 +1,7 @@
-//! Lets long background work yield the processor to requests.
+//! Throttles long background jobs so that they do not slow down requests.
 //!
-//! While the CPU is saturated, background jobs run one at a time, and sleep three times as long as they work. Together they then take
-//! a quarter of one core, so they still end. A lower priority would not do: the kernel cannot raise it again, and a starved thread
-//! would hold locks that requests need.
+//! While the CPU is saturated, the jobs run one at a time and sleep 75% of the time, so together they use a quarter of a core. Their
+//! threads keep normal priority: a lowered one cannot be raised again, and a starved thread could hold locks that requests need.
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +12,9 @@ use crate::threads::block_until;
 /// How long a job runs between two checks of the CPU load.
 const SLICE: Duration = Duration::from_millis(5);
 /// How long a job sleeps before each time slice while the node is busy.
-const REST: Duration = Duration::from_millis(15);
+const BUSY_DELAY: Duration = Duration::from_millis(15);
 /// After this timeout a job runs one slice without the permit, because the permit's holder may be blocked on a disk.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Paces one job, on the thread that made it.
 #[derive(Debug)]
@@ -51,11 +50,11 @@ impl Background {
         self.turn = None;
         if is_node_busy {
             let turn = self.turns.reserve(1);
-            self.turn = block_until(Instant::now() + WAIT_MAX, turn);
+            self.turn = block_until(Instant::now() + PERMIT_TIMEOUT, turn);
         }
         self.before = CpuUsage::now();
         if is_node_busy {
-            block_until(Instant::now() + REST, std::future::pending::<()>());
+            block_until(Instant::now() + BUSY_DELAY, std::future::pending::<()>());
         }
         self.slice_began = Instant::now();
     }
@@ -73,7 +72,7 @@ mod tests {
         first.next_slice(true);
         second.next_slice(true);
         assert!(first.turn.is_some() && second.turn.is_none());
-        assert!(first.slice_began >= began + REST);
+        assert!(first.slice_began >= began + BUSY_DELAY);
         first.next_slice(false);
         second.next_slice(true);
         assert!(first.turn.is_none() && second.turn.is_some());

@@ -19,7 +19,7 @@ impl Backoff {
             .with_min_delay(min.min(max))
             .with_max_delay(max)
             .without_max_times()
-            // Without a seed, backon would take one from the machine, even though it adds no jitter.
+            // A fixed seed keeps the `backon` crate from reading system randomness, which it does even with jitter off.
             .with_jitter_seed(0);
         let pauses = builder.build();
         Self { builder, pauses }

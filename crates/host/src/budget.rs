@@ -1,18 +1,17 @@
-//! What a node may hold at one time: memory, file handles, spool space, threads and requests.
+//! Node-wide limits on memory, file handles, temporary disk space, threads and requests.
 //!
-//! A [`Budget`] has a pool for each such bound of the whole node, and the table below has all their sizes. Nothing is shared
-//! between two budgets. Work reserves from a pool, and releases by dropping what it got.
+//! A [`Budget`] has one pool per limit. A pool works like a semaphore: a caller reserves an amount, and releases it by dropping the
+//! returned guard. The `pools!` invocation below sets all sizes. Separate budgets share nothing.
 //!
-//! | when the pool is full, its user | it calls |
+//! | if the pool is full, the caller | method |
 //! |---|---|
-//! | refuses | [`Pool::try_reserve`] |
-//! | waits, first come, first served | [`WaitingPool::reserve`] |
+//! | fails | [`Pool::try_reserve`] |
+//! | waits in FIFO order | [`WaitingPool::reserve`] |
 //! | evicts | [`Pool::reserve_anyway`], and then drops older reservations |
 //!
-//! A pool that is marked `fair` refuses the databases that hold most, and still has room for the others. A [`Holder`] names
-//! the database.
+//! A `fair` pool tracks usage per database ([`Holder`]), and rejects the heaviest users first to leave room for the others.
 //!
-//! A large reservation of memory is also refused if the process as a whole has no room for it ([`Budget::keep_within`]).
+//! A large memory reservation also fails if the whole process is near its memory limit ([`Budget::limit_memory`]).
 
 mod admission;
 mod cached_file;
@@ -112,7 +111,7 @@ pools! {
     parsed_bytes: Pool, fair = (memory / 4).min(2 * GIB),
     /// A reserve for requests and bodies when memory runs out, so that a burst cannot starve lightly used databases.
     spare_bytes: Pool, fair = memory / 128,
-    /// The large messages that WebSockets are reading. They count among the bodies once they are parsed.
+    /// Large WebSocket messages being received. Once parsed, they are charged as request bodies instead.
     message_bytes: WaitingPool = (memory / 16).min(512 * MIB),
     /// The state of libSQL WebSockets between requests: stored SQL, streams, and small queued requests.
     socket_bytes: Pool, fair = memory / 4,
@@ -125,21 +124,21 @@ pools! {
     kept_answer_bytes: Pool, fair = memory / 8,
     /// The request ids that open databases keep in memory. If the pool is full, a database spills its oldest to a file.
     request_id_bytes: Pool = memory / 16,
-    /// Raft proposals in flight. On a large node, the largest transaction of a request leaves room for others.
+    /// The bytes of Raft proposals in flight. With enough memory, a transaction of the maximum size does not fill the pool.
     proposal_bytes: Pool = (memory / 4).min(TRANSACTION_BYTES_MAX + 96 * MIB),
     /// The number of Raft proposals in flight.
     proposals: Pool = 16 << 10,
-    /// Transactions that are committed and not yet applied. Further entries wait in the log, on disk.
+    /// Transactions that are committed but not yet applied. If the pool is full, entries wait in the Raft log on disk.
     committed_bytes: WaitingPool = (memory / 8).min(512 * MIB),
-    /// Applied pages that are not written yet. Old images count for as long as a reader keeps them.
+    /// Applied pages not yet written to the WAL. An old version of a page counts for as long as a reader uses it.
     dirty_page_bytes: Pool = (memory / 32).min(64 * MIB),
     /// What a replica has received and not yet applied. At this bound it stops reading its socket.
     received_bytes: WaitingPool = (memory / 16).min(64 * MIB),
-    /// The newest entries of the log. Those that are not durable yet stay even beyond this.
+    /// The cache of the newest Raft log entries. Entries that are not yet synced are kept even beyond this limit.
     log_cache_bytes: Pool = (memory / 32).min(64 * MIB),
-    /// Transactions that wait to be written to the history. Further ones wait in the log, unless its disk hangs.
+    /// Transactions queued for the history archive. The overflow waits in the Raft log, unless the archive's disk hangs.
     history_queue_bytes: Pool = (memory / 8).min(256 * MIB),
-    /// The recent transactions that a voter keeps for replicas. Those retained while images are sent may take as much again.
+    /// Recent transactions that a voter buffers for replicas. Up to twice this is kept while database snapshots are sent.
     feed_bytes: Pool = (memory / 16).min(64 * MIB),
 
     /// The SQL threads. They outnumber the cores, because some wait for a disk, and a read may wait for a connection.
@@ -155,9 +154,9 @@ pools! {
     /// The readers that interactive transactions keep between their requests. Each may keep five file handles open.
     pinned_readers: Pool, fair = (handles / 8).min(512),
 
-    /// Exports and other reads of a whole copy. Each holds a thread and a connection, and keeps a WAL from starting over.
+    /// Exports and other full-database reads. Each holds a thread and a connection, and prevents a WAL reset.
     exports: Pool = 4,
-    /// New databases that all voters copy from another. Each occupies a thread on every member.
+    /// Branches being copied from their source database. Each occupies a thread on every voter.
     branch_copies: WaitingPool = 2,
     /// Replies to embedded replicas that may have all pages of a database.
     embedded_copies: WaitingPool = 4,
@@ -173,30 +172,30 @@ pools! {
     /// Large databases that a replica resynchronises, in addition to `resyncs`.
     large_resyncs: WaitingPool = 28,
 
-    /// Images of large databases that are written to the history. Each occupies a thread, and keeps a WAL from starting over.
+    /// Snapshots of large databases being written to the archive. Each occupies a thread, and prevents a WAL reset.
     history_images: Pool = 16,
-    /// Histories that are read to look up states from before a restore.
+    /// Concurrent searches of the history archive for states from before a restore.
     history_lookups: WaitingPool = 2,
-    /// Histories that are read to list their transactions.
+    /// Concurrent reads of the history archive that list a database's transactions.
     history_listings: WaitingPool = 2,
-    /// Threads that fetch the pages of nearby states from the history. They do not wait for a rebuild.
+    /// Threads that fetch pages of nearby states from the archive, without queueing behind full rebuilds of past states.
     history_fetches: WaitingPool = 2,
-    /// Past states that are downloaded. They do not take the permit to rebuild, or two cells could wait for each other.
+    /// Downloads of past states from other cells. Sharing a pool with local rebuilds could deadlock two cells.
     history_downloads: WaitingPool = 2,
 
-    /// The recent changes that all decoders keep. Beyond this each shrinks to an equal share.
+    /// Recent row changes buffered for change streams. If the pool is full, each decoder's buffer shrinks to an equal part.
     change_buffer_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The pages queued for all change decoders. Beyond this a decoder skips pages, and its consumers use the history.
     change_inbox_bytes: Pool = (memory / 16).min(128 * MIB),
     /// The table definitions that change streams read. If the pool is full, a stream is refused.
     change_table_bytes: Pool, fair = memory / 8,
-    /// The files of snapshots and large transactions. Snapshots may take three quarters. A setting changes it.
+    /// Temporary files of change streams, for snapshots (up to 75%) and large transactions. Configurable.
     change_spool_bytes: Pool = 16 * GIB,
     /// Streams of changes that read the history.
     change_replays: WaitingPool = 2,
     /// Snapshots of the current state that are being written for change streams.
     change_snapshots: WaitingPool = 4,
-    /// Live queries. Equal ones count once, unless they have an interval.
+    /// The number of live queries. Identical queries count once, unless they run at an interval.
     live_queries: Pool, fair = 100_000,
     /// The memory of all live queries.
     live_query_bytes: Pool, fair = (memory / 8).min(256 * MIB),
@@ -231,7 +230,7 @@ pools! {
     transfers: Pool = 4,
     /// Uploads in progress. Each buffers a megabyte.
     uploads: Pool = 64,
-    /// The files of imports and exports, each counted as at least 4 KiB. A setting changes it.
+    /// The temporary files of imports and exports, each counted as at least 4 KiB. Configurable.
     spool_bytes: Pool = 16 * GIB,
     /// The number of import and export files.
     spool_files: Pool = 1000,
@@ -259,8 +258,8 @@ impl Budget {
     }
 
     /// Bounds the sum of all pools by the memory of the process, which `resident` measures. Call it once.
-    pub fn keep_within(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
-        let of_requests = [
+    pub fn limit_memory(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
+        let request_pools = [
             &self.statement_bytes,
             &self.answer_bytes,
             &self.body_bytes,
@@ -268,16 +267,17 @@ impl Budget {
             &self.transaction_bytes,
         ];
         let shortage = Arc::clone(&self.scans.shortage);
-        let weak = of_requests.map(Pool::downgrade).into();
+        let weak = request_pools.map(Pool::downgrade).into();
         let memory = Arc::new(Memory::new(memory_bytes, resident, weak, shortage));
         self.scans.memory.get_or_init(|| Arc::clone(&memory));
-        self.statement_bytes.share(Arc::clone(&memory), true);
-        for pool in of_requests[1..].iter().chain([
+        self.statement_bytes
+            .attach_memory(Arc::clone(&memory), true);
+        for pool in request_pools[1..].iter().chain([
             &&self.page_cache_bytes,
             &&self.change_table_bytes,
             &&self.socket_bytes,
         ]) {
-            pool.share(Arc::clone(&memory), false);
+            pool.attach_memory(Arc::clone(&memory), false);
         }
     }
 }

@@ -9,7 +9,7 @@ pub fn credential_text(content: &[u8]) -> String {
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => from_utf16(content, u16::from_be_bytes),
         _ => String::from_utf8_lossy(content).into_owned(),
     };
-    // In a file with line feeds, a carriage return must not end a comment, because the rest would become a secret.
+    // Split on CR only if the file has no LF. Otherwise a stray CR in a comment would turn the rest of it into a secret.
     let line_end = if text.contains('\n') { '\n' } else { '\r' };
     // Concatenated files have a byte-order mark at the start of each part.
     let lines = text

@@ -16,9 +16,9 @@ pub const DATABASES: &str = "databases";
 pub const IMAGE_NEW: &str = "main.db.new";
 /// In a database's directory: the pages of an image that have arrived so far.
 pub const IMAGE_PART: &str = "main.db.part";
-/// A voter's log.
+/// The folder of a voter's Raft log.
 pub const LOG: &str = "log";
-/// How far a voter has applied its log.
+/// The file that records how far a voter has applied the Raft log.
 pub const APPLIED: &str = "applied";
 /// A voter's manifest.
 pub const MANIFEST: &str = "chain";
@@ -30,14 +30,14 @@ pub const CLOCK: &str = "clock";
 pub const RESERVE: &str = "reserve";
 /// The files of imports, exports and large changes.
 pub const SPOOL: &str = "spool";
-/// The copies that a replica kept when its source was restored.
+/// The folder in which a replica preserves its old database copies when its upstream cluster is restored.
 pub const SET_ASIDE: &str = "set-aside";
 
-/// In a history: the incarnation of the data directory that writes it.
+/// The file in an archive that identifies which incarnation of a data directory writes to it.
 pub const OWNER: &str = "owner";
 
-/// Whether a node may have written `name` into this folder of its data directory, or into the directory itself if `folder` is
-/// empty. A directory that has any other name is not encrypted in place.
+/// Whether a node creates files called `name` in `folder` of its data directory (empty for the top level). In-place encryption
+/// refuses a directory with any other file.
 pub fn is_node_file(folder: &str, name: &str) -> bool {
     const OTHERS: &str = "app-keys audit cells cluster joining log.erased log.synced probe rehearsal restored restored-ends \
         scrub settings term term.copy usage";

@@ -11,9 +11,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The moment by which something must be done, and the time limit that it came from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deadline {
-    /// The moment. It is on the runtime's clock, which a simulation controls.
+    /// The expiry time, on Tokio's clock so that a simulation can control it.
     pub expires: Instant,
-    /// The time that was allowed from the start. Errors name it.
+    /// The original timeout, for error messages.
     pub limit: Duration,
 }
 

@@ -1,17 +1,14 @@
-//! Tasks that run on the thread that wakes them.
+//! Runs a woken task on the thread that woke it, to avoid the latency of waking another Tokio worker.
 //!
-//! One write passes through five tasks of consensus and its connection's, each of which works for microseconds. The runtime treats
-//! such a chain as parallel work: it wakes other threads for it, which takes longer than the work. So a task that is wrapped in
-//! [`eager`] is polled by the thread that wakes it within a [`scope`], when that scope ends. Each poll of such a task is a scope too.
+//! A write passes through its connection's task and five Raft tasks. Each runs for microseconds, which is less than a thread wake-up
+//! costs. So if a task wrapped in [`eager`] is woken inside a [`scope`], the same thread polls it when the scope ends. Each poll of
+//! an eager task is itself a scope. Code in a scope must be quick and never block, because the woken tasks wait for it.
 //!
-//! - A task is never polled within another one's poll. So it sees no task-local value but its own.
-//! - A thread takes on only a few tasks. The others, and those woken outside of a scope, are scheduled by the runtime as usual.
+//! - Polls are never nested, so a task sees only its own task-local values.
+//! - A thread runs only a few tasks this way. Tokio schedules the rest, and all tasks woken outside a scope.
 //! - A panic is reported by the task that panicked, whichever thread polled it.
-//! - On a runtime of one thread, such as a simulation's, there is nothing to gain, and nothing changes.
 //!
-//! So the simulation does not cover this module. The tests check the protocol between threads with loom instead.
-//!
-//! Trap: woken tasks wait for the end of the scope. Nothing in a scope may block, or take long.
+//! The mechanism is off on a single-threaded runtime, such as the simulation's, so it is tested with loom instead.
 
 mod state;
 
@@ -32,9 +29,9 @@ use self::state::{Polled, State};
 /// The most tasks queued on one thread. Further ones go to the runtime, to run in parallel.
 const WAITING_MAX: usize = 3;
 /// The most tasks that one scope runs in total, since its thread has its own work too.
-const TAKEN_MAX: usize = 16;
-/// The most consecutive polls of a task that is woken while it runs. A connection wakes itself for each request body, and the runtime
-/// would wake another thread for that.
+const SCOPE_TASKS_MAX: usize = 16;
+/// The most consecutive polls of a task that is woken while it runs. An HTTP connection wakes itself for each request body, and
+/// polling it again at once avoids waking another Tokio worker.
 const POLLS_MAX: usize = 2;
 
 thread_local! {
@@ -71,7 +68,7 @@ impl ScopeGuard {
     fn begin() -> Option<Self> {
         SCOPE.with_borrow_mut(|scope| {
             scope.slots.is_none().then(|| {
-                scope.slots = Some(TAKEN_MAX);
+                scope.slots = Some(SCOPE_TASKS_MAX);
                 Self
             })
         })

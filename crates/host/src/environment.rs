@@ -1,4 +1,4 @@
-//! The handles through which a node reaches its machine. A simulation replaces all of them.
+//! A node's access to threads, time, randomness, network and disk, as traits that a simulation can replace.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tidemark_protocol::env::{Clock, Random};
 use crate::budget::Budget;
 use crate::{Connector, Disk, Threads};
 
-/// The handles through which a node reaches its machine.
+/// A node's resource limits, threads, clock, randomness, network and disk.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Environment")]
 pub struct Environment {

@@ -3,10 +3,10 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-/// Whether `error` comes from a disk that is broken, rather than full.
+/// Whether `error` is an I/O error other than a full disk.
 ///
-/// After such an error, earlier writes may be lost too, and trying again proves nothing. On a full disk, [`replace`](crate::DiskPath::replace)
-/// leaves the old file as it was.
+/// Retrying such an error is unsafe, because earlier writes may be lost too. A full disk is recoverable:
+/// [`replace`](crate::DiskPath::replace) leaves the old file intact.
 pub fn is_disk_broken(error: &(dyn Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     let mut of_io = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());

@@ -1,6 +1,6 @@
 //! A node's interface to the operating system: threads, time, randomness, connections and durable files.
 //!
-//! A node gets an [`Environment`] of handles and touches the machine through no other. So a simulation can replace them all.
+//! A node uses these only through the traits in its [`Environment`], so a deterministic simulation can replace them all.
 //!
 //! | for | use |
 //! |---|---|
@@ -11,7 +11,7 @@
 //! | a time of day that does not jump with the machine's | [`SteadyClock`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
-//! | a bound of the whole node | [`budget`] |
+//! | a node-wide resource limit | [`budget`] |
 //! | a connection that stays open | [`budget::FileHandles`] |
 //! | a file that stays open | [`budget::CachedFile`] |
 //! | what each database costs right now | [`Meter`] |

@@ -1,17 +1,16 @@
-//! A node's time, which no single wall clock can make jump.
+//! A time of day that does not jump when one machine's wall clock does. It is used for transaction timestamps and for expiry.
 //!
-//! The time is the machine's monotonic clock plus an offset. Only [`SteadyClock::compare`] changes that offset, and only as far as
-//! the wall clocks of a majority of the voters demand. A replica, or the only voter of a cell, is a majority by itself.
+//! The node's time is the monotonic clock plus an offset. [`SteadyClock::compare`] adjusts the offset just enough to agree with the
+//! wall clocks of a majority of voters. A replica or a sole voter compares only with its own wall clock.
 //!
-//! 1. A voter starts with its own wall clock. It *confirms* its time with a voter that has confirmed its own, or else with a majority.
-//! 2. It follows corrections of up to [`TOLERANCE_MS`] at once.
-//! 3. A larger correction contradicts the monotonic clock, so the time is *in doubt*. If the wall clocks come back within
-//!    [`STEP_AFTER_MS`], nothing has happened. Otherwise the time makes a *step*.
-//! 4. A leader may have given wrong times to transactions before a step, so it reports a [`ClockStep`].
-//! 5. A step may itself be wrong, and so may the wall clock at a start. So time that the monotonic clock has not measured counts for
-//!    [`Clock::expiry_ms`] only after the node has run for one or two times [`EXPIRY_DELAY_MS`].
+//! 1. A voter starts from its own wall clock. Its time is *confirmed* once checked against a confirmed voter or a majority.
+//! 2. Corrections of up to [`TOLERANCE_MS`] are applied at once.
+//! 3. A larger difference puts the time *in doubt*. If it persists for [`STEP_AFTER_MS`], the clock is *stepped* (set), as in NTP.
+//! 4. Timestamps that a leader assigned before a step may be wrong, so it reports their range as a [`ClockStep`].
+//! 5. A wrong forward jump, by a step or across a restart, must not expire data. So [`Clock::expiry_ms`] ignores the jump until the
+//!    node has run for one to two times [`EXPIRY_DELAY_MS`].
 //!
-//! A voter stores its [`ClockState`], so that 4 and 5 hold across a restart.
+//! A voter persists its [`ClockState`], so that rules 4 and 5 hold across restarts.
 
 mod steps;
 #[cfg(test)]
@@ -29,12 +28,12 @@ use tidemark_protocol::env::Clock;
 use crate::timestamp;
 
 /// The wall clock is used directly while it is this close to the node's time, to agree with other local programs.
-const EXACT_MS: u64 = 100;
+const WALL_MATCH_MS: u64 = 100;
 const STEP_AFTER_MS: u64 = 2 * 60_000;
 const EXPIRY_DELAY_MS: u64 = 12 * 3_600_000;
-/// A stored state is at most this old, unless the disk fails.
+/// The interval at which the clock's state is saved to disk.
 const STORE_EVERY_MS: u64 = 60_000;
-/// At most this many steps wait for the catalogue, and as many jumps are remembered. The newest stay.
+/// The maximum length of the `steps` and `jumps` lists. The oldest entries are dropped.
 const STEPS_MAX: usize = 64;
 /// The interval between comparisons with the wall clock, on a node that has no voters to compare with.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
@@ -54,22 +53,22 @@ pub struct SteadyClock {
 pub struct ClockState {
     /// The time of the last comparison.
     now_ms: u64,
-    /// The time just after the start, or after the last step.
+    /// The node's time just after it was last set, at startup or by a large correction.
     set_ms: u64,
     /// While wall clocks contradict the node's time: the last time before they did.
     doubted_ms: Option<u64>,
-    /// The time from which the last step back began.
+    /// The node's time just before it was last set backwards.
     highest_ms: u64,
-    /// Whether the node leads, or has led since its time was last found right.
+    /// Whether this node has been leader, and so may have timestamped transactions, since its time was last verified.
     has_led: bool,
-    /// How far expiry lags behind the time now, and how far it will once `waited_ms` reaches [`EXPIRY_DELAY_MS`].
+    /// How far the expiry clock lags the node's time: now, and after `waited_ms` reaches [`EXPIRY_DELAY_MS`].
     lags_ms: [u64; 2],
     waited_ms: u64,
     /// The clock steps that are not yet known to be recorded in the catalogue.
     steps: Vec<ClockStep>,
-    /// The last starts and steps, oldest first: the time just afterwards, and how far the time moved.
+    /// The recent jumps from restarts and large corrections, oldest first, as (time after the jump, size of the jump).
     jumps: Vec<(u64, i64)>,
-    /// The state before the start. It is compared with the time once that is confirmed.
+    /// The state saved by the previous run. Once the time is verified, it shows whether that run's clock was wrong.
     last_run: Option<Box<Self>>,
     #[serde(skip)]
     is_confirmed: bool,
@@ -112,7 +111,7 @@ impl SteadyClock {
                 state.move_to(now_ms);
             }
             LastRun::Stored(mut stored) => {
-                // Distrust a wall clock that is behind a time known to have passed, as before the restart.
+                // The wall clock is earlier than a time known to have passed, so it is wrong. Continue from the saved time.
                 if now_ms + TOLERANCE_MS < stored.now_ms.saturating_sub(stored.lags_ms[0]) {
                     now_ms = stored.now_ms;
                 }
@@ -130,17 +129,17 @@ impl SteadyClock {
     }
 
     /// Compares the time with the machine's wall clock alone, for ever.
-    pub async fn follow_machine(&self) {
+    pub async fn follow_wall_clock(&self) {
         loop {
             self.compare(&[], Some(1), false);
             tokio::time::sleep(COMPARE_EVERY).await;
         }
     }
 
-    /// Compares the time with the clocks of the `others` that have answered. `voters` counts all voters, this node
-    /// included. It is `None` if this node does not vote.
+    /// Adjusts the node's time using the clock samples of other voters. `voters` is the number of voters including this node, or
+    /// `None` if this node is not a voter.
     ///
-    /// If the node turns out to have started with a wrong time, this returns that time.
+    /// Returns the node's startup time if that turns out to have been wrong.
     pub fn compare(
         &self,
         others: &[ClockSample],
@@ -162,7 +161,7 @@ impl SteadyClock {
             .iter()
             .filter_map(|it| Some(ahead(it, it.reading.cell_ms?)));
         state.has_heard_others |= !others.is_empty();
-        let Some(verdict) = state.judge(&walls, confirmed, voters) else {
+        let Some(verdict) = state.choose_correction(&walls, confirmed, voters) else {
             if !state.has_heard_others {
                 // Only this node's own wall clock had disagreed, and it agrees again.
                 state.doubted_ms = None;
@@ -180,14 +179,14 @@ impl SteadyClock {
             tracing::warn!(from, to, "this node has set its time");
             state.doubted_ms.get_or_insert(before_ms);
             let step = state.step(now_ms, to_ms);
-            state.note_own(step);
+            state.record_own_step(step);
             state.move_to(to_ms);
         }
         self.offset_ms.fetch_add(correction, Ordering::Relaxed);
         state.now_ms = to_ms;
         match verdict {
             Verdict::Agreed(_) => {
-                state.wait(now_ms.saturating_sub(before_ms));
+                state.advance_expiry(now_ms.saturating_sub(before_ms));
                 state.confirm(leads, self.wall_ahead_ms());
             }
             Verdict::InDoubt(_) if state.doubted_ms.is_none() => {
@@ -228,7 +227,7 @@ impl SteadyClock {
         self.state.lock().doubted_ms.is_some()
     }
 
-    /// Call this before the node gives a time to a transaction.
+    /// Records that this node is the leader. Call it before timestamping a transaction.
     pub fn note_leading(&self) {
         self.state.lock().has_led = true;
     }
@@ -270,7 +269,7 @@ impl SteadyClock {
         let is_old = state.now_ms.abs_diff(stored.now_ms) >= STORE_EVERY_MS;
         (is_old || events(&state) != events(stored)).then(|| ClockState {
             now_ms: self.unix_ms(),
-            // A confirmed time is the cell's, so some leader has used it, even if this node has just handed over.
+            // A verified time is shared by all voters, so some leader has used it for timestamps, even if this node has not.
             has_led: state.has_led || state.is_confirmed,
             ..state.clone()
         })
@@ -280,7 +279,7 @@ impl SteadyClock {
 impl Clock for SteadyClock {
     fn unix_ms(&self) -> u64 {
         let (steady_ms, wall_ms) = (self.time_at(self.monotonic_ms()), self.machine.unix_ms());
-        match wall_ms.abs_diff(steady_ms) <= EXACT_MS {
+        match wall_ms.abs_diff(steady_ms) <= WALL_MATCH_MS {
             true => wall_ms,
             false => steady_ms,
         }
@@ -304,9 +303,9 @@ enum Verdict {
 }
 
 impl ClockState {
-    /// Judges the time by the sorted wall clocks, and by the times that other voters have confirmed. All are differences from this
-    /// node's time. Returns `None` if too few voters have answered.
-    fn judge(
+    /// Decides how to correct the node's time. `walls` has the voters' sorted wall clocks, and `confirmed` the verified times of
+    /// other voters, all as offsets from this node's time. Returns `None` if too few voters have responded.
+    fn choose_correction(
         &self,
         walls: &[i64],
         confirmed: impl Iterator<Item = i64>,
@@ -319,7 +318,7 @@ impl ClockState {
             .doubted_ms
             .is_some_and(|ms| self.now_ms >= ms + STEP_AFTER_MS);
         if self.is_confirmed {
-            // Another voter has made the step already, or this machine's monotonic clock has stood still.
+            // Correct at once if another voter's verified time agrees: it corrected first, or our monotonic clock was paused.
             let is_shared = confirmed.is_some_and(|it| agree(it, wanted));
             return bounds.map(|_| match agree(wanted, 0) || is_overdue || is_shared {
                 true => Verdict::Agreed(wanted),
@@ -337,8 +336,8 @@ impl ClockState {
                 .filter(|it| !agree(**it, 0))
                 .map(|it| Verdict::InDoubt(*it));
         }
-        // A time that is too late does lasting harm, because a database's times never go back. So take the earliest clock that is
-        // not known to be behind.
+        // Choose the earliest wall clock that is not known to be slow. A fast clock does lasting harm, because a database's
+        // timestamps can never decrease.
         let is_possible = |it: &i64| *it < 0 && it.unsigned_abs() <= self.lags_ms[0];
         let earliest = walls
             .iter()
@@ -359,7 +358,7 @@ impl ClockState {
             .last_run
             .take()
             .and_then(|it| it.step_at_start(self.now_ms));
-        self.note_own(step);
+        self.record_own_step(step);
         let was_wrong = std::mem::replace(&mut self.is_wall_wrong, !agree(ahead_ms, 0));
         if self.is_wall_wrong && !was_wrong {
             tracing::warn!(
@@ -384,8 +383,8 @@ impl ClockState {
             .drain(..self.jumps.len().saturating_sub(STEPS_MAX));
     }
 
-    /// Counts time that has passed on the monotonic clock.
-    fn wait(&mut self, passed_ms: u64) {
+    /// Counts elapsed monotonic time, and lets the expiry clock catch up with jumps that are old enough.
+    fn advance_expiry(&mut self, passed_ms: u64) {
         self.waited_ms += passed_ms;
         if self.waited_ms >= EXPIRY_DELAY_MS {
             (self.lags_ms, self.waited_ms) = ([self.lags_ms[1], 0], 0);
@@ -393,8 +392,8 @@ impl ClockState {
     }
 }
 
-/// Returns the values that a majority of the voters' sorted clocks are at least and at most. Both are the median if all of an odd number
-/// have answered.
+/// Returns `(low, high)` such that a majority of the voters' clocks are at least `low`, and a majority at most `high`. `clocks` is
+/// sorted. If all of an odd number of voters responded, both are the median.
 fn majority_bounds(clocks: &[i64], voters: usize) -> Option<(i64, i64)> {
     let majority = voters.max(clocks.len()) / 2 + 1;
     let least = clocks[clocks.len().checked_sub(majority)?];

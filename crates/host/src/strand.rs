@@ -1,11 +1,10 @@
-//! An actor without a thread of its own.
+//! An actor that runs its jobs in order on a shared thread pool.
 //!
-//! Thousands of databases are open on a node and almost all are idle. A thread or a task each would
-//! cost memory and wake-ups; a [`Strand`] costs its value and an empty queue. It borrows a thread from
-//! [`Threads`] when a job arrives, runs a bounded number of jobs, and lets other strands have a turn.
+//! A node has thousands of open databases, mostly idle, so a thread or task for each would waste memory. A [`Strand`] is only a value
+//! and a job queue. When jobs arrive, it runs a limited batch on one of the [`Threads`], and then yields that thread.
 //!
-//! Invariant: `scheduled` is true exactly while a turn is queued at `Threads` or running, so at most one
-//! thread has the value, and no job waits without a turn coming.
+//! Invariant: `scheduled` is true exactly while a batch is queued or running. So only one thread uses the value at a time, and every
+//! queued job will run.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -166,11 +165,11 @@ impl<T: Send + 'static> Inner<T> {
 
     fn schedule(this: &Arc<Self>) {
         let turn = this.clone();
-        this.threads.run(Box::new(move || Self::turn(&turn)));
+        this.threads.run(Box::new(move || Self::run_batch(&turn)));
     }
 
     /// Runs a batch of jobs, then reschedules the strand if more are queued.
-    fn turn(this: &Arc<Self>) {
+    fn run_batch(this: &Arc<Self>) {
         let Some(mut value) = this.state().value.take() else {
             return;
         };

@@ -1,14 +1,13 @@
 //! The SQL thread pool, which minimises thread wake-ups.
 //!
-//! Most jobs take some tens of microseconds, less than waking a thread, and a few block for seconds. A general pool, such as tokio's,
-//! wakes a thread for each job. Here only one wake-up is pending at a time. A thread that takes a job wakes the next thread if more
-//! are queued. The most recently idle thread is woken first: its caches are warm, and the others time out.
+//! Most SQL jobs take tens of microseconds, less than waking a thread, though a few block for seconds. So instead of waking a thread
+//! per job, the pool has only one wake-up pending at a time: a thread that takes a job wakes another if more are queued. Idle threads
+//! are woken in LIFO order, which keeps caches warm and lets surplus threads time out.
 //!
-//! These threads have a lower priority than the others. Dozens of them may be ready to run, and with equal shares the runtime's
-//! few threads, which carry the voters' heartbeats, would wait for a core longer than the lease lasts. A thread that a job
-//! starts inherits the lower priority.
+//! SQL threads, and any threads that they start, run at a lower priority. Otherwise dozens of them could starve the few Tokio workers
+//! that send Raft heartbeats, and the leader's lease would expire.
 //!
-//! Invariant: while jobs wait, a wake-up is pending, or the pool is at its limit and all threads are busy.
+//! Invariant: if a job is queued, then either a wake-up is pending or the maximum number of threads are busy.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,13 +24,13 @@ use crate::threads::Threads;
 
 /// A thread exits after being idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// This is added to the nice value. Each thread then gets a third of the share of a runtime's thread. With much more, busy
-/// programs on the same machine would starve SQL.
-const NICER_BY: i32 = 5;
+/// Added to the nice value of SQL threads, which gives each a third of a Tokio worker's CPU weight. A much higher value would let
+/// other busy programs starve them.
+const NICE_INCREMENT: i32 = 5;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Threads that are started on demand. Jobs run within the runtime in which the pool was made.
+/// A pool that starts threads on demand. Jobs run in the context of the Tokio runtime that created the pool.
 #[derive(derive_more::Debug)]
 #[debug("ThreadPool")]
 pub struct ThreadPool(Arc<Shared>);
@@ -57,7 +56,7 @@ impl ThreadPool {
     pub fn new(threads: Pool) -> Self {
         Self(Arc::new(Shared {
             runtime: Handle::current(),
-            niceness: thread_niceness().map(|own| own + NICER_BY),
+            niceness: thread_niceness().map(|own| own + NICE_INCREMENT),
             state: Mutex::new(State {
                 jobs: VecDeque::new(),
                 idle: Vec::new(),
@@ -69,7 +68,7 @@ impl ThreadPool {
 }
 
 fn run(job: Job) {
-    // A job that panics poisons its own component (see `Strand`).
+    // Keep the thread alive after a panic. The job's owner handles the failure (see `Strand`).
     let _ = catch_unwind(AssertUnwindSafe(job));
 }
 
@@ -172,7 +171,7 @@ mod tests {
             let both = [thread_niceness(), second.recv().expect("it has run")];
             seen.send(both).expect("the test waits");
         }));
-        let lower = own.map(|own| (own + NICER_BY).min(19));
+        let lower = own.map(|own| (own + NICE_INCREMENT).min(19));
         assert_eq!(all_seen.recv(), Ok([lower; 2]));
         assert_eq!(thread_niceness(), own);
     }

@@ -13,8 +13,8 @@ pub trait Threads: Send + Sync + 'static {
     /// Runs `job` on some thread, soon. Jobs may block.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Blocks a job on an external event, such as the network or another job. A simulation, in which one thread runs at a time, lets
-    /// others run meanwhile.
+    /// Blocks the calling job until the future completes. A simulation runs one thread at a time, and overrides this to switch to
+    /// another thread meanwhile.
     fn wait(&self, mut until: Pin<&mut (dyn Future<Output = ()> + Send)>) {
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         let mut context = Context::from_waker(&waker);

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderName;
 use axum::http::request::Parts;
-use tidemark_gateway::http::paths::{check_database, outside_path};
+use tidemark_gateway::http::paths::{check_database, database_in_headers};
 use tidemark_protocol::Failure;
 
 /// Turso's clients send this header for a database that they expect to be encrypted.
@@ -10,14 +10,14 @@ const ENCRYPTION_KEY: HeaderName = HeaderName::from_static("x-turso-encryption-k
 
 /// Returns the name of a request's database, after checking it. `in_path` is the name in the path, if that has one.
 pub(super) fn database(in_path: Option<String>, head: &Parts) -> Result<String, Failure> {
-    let name = in_path.map_or_else(|| outside_path(head), Ok)?;
+    let name = in_path.map_or_else(|| database_in_headers(head), Ok)?;
     check_database(&name)?;
     refuse_key(head)?;
     Ok(name)
 }
 
 /// Returns the head with the database in its path, because the host name is not forwarded.
-pub(super) fn addressed(head: &Parts, name: &str) -> Parts {
+pub(super) fn with_db_in_path(head: &Parts, name: &str) -> Parts {
     let mut head = head.clone();
     let path = head.uri.path();
     if !path.starts_with("/db/") {

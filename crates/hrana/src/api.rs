@@ -38,13 +38,13 @@ impl Api for HranaGateway {
         // These routes are not part of the OpenAPI description.
         all.extend([
             get("/", handlers::root),
-            get("/db/{database}", handlers::root_of),
+            get("/db/{database}", handlers::database_root),
             // A client whose URL lacks its trailing slash sends these paths.
-            post("/db/v1/execute", handlers::nameless),
-            post("/db/v1/batch", handlers::nameless),
-            post("/db/v2/pipeline", handlers::nameless),
-            post("/db/v3/pipeline", handlers::nameless),
-            post("/db/v3/cursor", handlers::nameless),
+            post("/db/v1/execute", handlers::refuse_missing_name),
+            post("/db/v1/batch", handlers::refuse_missing_name),
+            post("/db/v2/pipeline", handlers::refuse_missing_name),
+            post("/db/v3/pipeline", handlers::refuse_missing_name),
+            post("/db/v3/cursor", handlers::refuse_missing_name),
         ]);
         router_of(all, &self)
     }

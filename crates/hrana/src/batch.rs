@@ -1,15 +1,12 @@
-//! Runs batches: statements with conditions.
+//! Runs a Hrana batch: a list of *steps*, each a statement with an optional condition on the outcome of earlier steps.
 //!
-//! 1. Outside a transaction, each step is a request of its own to the node.
-//! 2. BEGIN starts a *program*: the steps up to its COMMIT that run if none fails. They go to the node together, as one
-//!    transaction, which is atomic and takes no longer than any other write.
-//! 3. If one of them fails, the conditions of the later steps see that failure. Every step that would still run fails
-//!    too, except ROLLBACK, because the transaction is rolled back already. SQLite itself would continue and commit the
-//!    rest.
-//! 4. The steps before the failed one report no rows and no changes, since they were rolled back.
-//!
-//! A transaction that does not end within its batch, or has savepoints, stays open at the leader
-//! ([`super::interactive`]). There SQLite itself decides what each step does.
+//! - Outside a transaction, each step is a separate request to the node.
+//! - If the batch has both BEGIN and COMMIT, the steps between them go to the node as one atomic request. Their conditions are
+//!   evaluated in advance, assuming that no step fails.
+//! - If such a step does fail, the whole transaction is rolled back, whereas SQLite would continue it. Its earlier steps report empty
+//!   results. Later conditions see the failure, and any remaining step of the transaction fails, except ROLLBACK.
+//! - A transaction that outlasts its batch, or has savepoints, runs statement by statement at the leader, with SQLite's usual
+//!   behaviour ([`super::interactive`]).
 
 use bytes::Bytes;
 use tidemark_protocol::Statement;
@@ -42,7 +39,7 @@ impl From<Result<Bytes, Refusal>> for Outcome {
 }
 
 /// The steps from a BEGIN to its COMMIT within one batch, which go to the node as one transaction.
-struct Program {
+struct BatchTransaction {
     /// The index and statement of each step that runs if none fails.
     runs: Vec<(usize, Statement)>,
     /// Set if the step after `runs` is invalid, and so fails the whole transaction.
@@ -53,18 +50,18 @@ struct Program {
 pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Outcome>, Stop> {
     let mut outcomes = Vec::with_capacity(batch.steps.len());
     while let Some(step) = batch.steps.get(outcomes.len()) {
-        if !runs(step, &outcomes, stream.is_autocommit()) {
+        if !should_run(step, &outcomes, stream.is_autocommit()) {
             outcomes.push(Outcome::Skipped);
             continue;
         }
         let at = outcomes.len();
         stream.place.1 = at;
-        let ready = stream.ready(&step.stmt);
+        let ready = stream.bind_stmt(&step.stmt);
         if let Ok(Kind::Begin(mode)) = ready.as_ref().map(|ready| ready.kind)
             && stream.state.may_begin(mode)
             && stream.is_autocommit()
-            && !stream.is_interrupted()
-            && let Some(program) = program(stream, batch, mode, &mut outcomes)
+            && !stream.is_aborted()
+            && let Some(program) = plan_transaction(stream, batch, mode, &mut outcomes)
         {
             let ran = transact(stream, batch, program, &mut outcomes).await;
             ran.map_err(|stop| stop.after(&outcomes[..at]))?;
@@ -77,7 +74,7 @@ pub(super) async fn run(stream: &mut Stream<'_>, batch: &Batch) -> Result<Vec<Ou
 }
 
 /// Whether a step runs after these outcomes.
-fn runs(step: &Step, outcomes: &[Outcome], is_autocommit: bool) -> bool {
+fn should_run(step: &Step, outcomes: &[Outcome], is_autocommit: bool) -> bool {
     let condition = step.condition.as_ref();
     condition.is_none_or(|condition| holds(condition, outcomes, is_autocommit))
 }
@@ -95,28 +92,27 @@ pub(super) fn holds(condition: &Condition, outcomes: &[Outcome], is_autocommit: 
     }
 }
 
-/// Collects the transaction that begins with the next step. Adds the outcomes that its steps have if none fails, up to its COMMIT or
-/// the first step that cannot run. Returns `None` and adds nothing if the batch does not commit it, or if a read-only transaction may
-/// write: the leader decides those cases.
-fn program(
+/// Collects the steps from the next BEGIN up to its COMMIT or the first invalid step, and appends their predicted `outcomes`. Returns
+/// `None` and appends nothing if the transaction must run interactively, for example because the batch does not commit it.
+fn plan_transaction(
     stream: &Stream<'_>,
     batch: &Batch,
     mode: Mode,
     outcomes: &mut Vec<Outcome>,
-) -> Option<Program> {
+) -> Option<BatchTransaction> {
     let begin = outcomes.len();
     outcomes.push(DONE);
-    let mut program = Program {
+    let mut program = BatchTransaction {
         runs: Vec::new(),
         broken: None,
     };
     let mut bytes = 0;
     for step in &batch.steps[begin + 1..] {
-        if !runs(step, outcomes, false) {
+        if !should_run(step, outcomes, false) {
             outcomes.push(Outcome::Skipped);
             continue;
         }
-        let ready = stream.ready(&step.stmt).and_then(|ready| {
+        let ready = stream.bind_stmt(&step.stmt).and_then(|ready| {
             bytes += ready.statement.sql.len();
             check_expanded(bytes, stream.gateway.admission.limits()).map(|()| ready)
         });
@@ -152,7 +148,7 @@ fn program(
 async fn transact(
     stream: &mut Stream<'_>,
     batch: &Batch,
-    program: Program,
+    program: BatchTransaction,
     outcomes: &mut Vec<Outcome>,
 ) -> Result<(), Stop> {
     if let Some(refusal) = program.broken {

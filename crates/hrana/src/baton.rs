@@ -1,13 +1,13 @@
-//! The baton: the state of a stream between two requests, which the client holds.
+//! The baton: a string that a Hrana client sends back with its next request to continue a *stream* (a logical SQL connection).
 //!
 //! ```text
 //! tidemark1 ' ' <bookmark, or '-'> [' ' <JSON of the stream's state>]
 //! ```
 //!
-//! A baton has the newest state of the database that the stream saw, its stored SQL texts and its settings. So any node can continue
-//! the stream at any time, even after a restart, and nothing expires. Of an interactive transaction the baton has only the id and the
-//! step number, and the leader has the rest. The bookmark is signed with the cluster's key. The other parts are not, since a client
-//! could set them by ordinary requests anyway.
+//! It holds the stream's whole state: its latest bookmark, stored SQL texts and settings. So any node can continue the stream at any
+//! time, even after a restart, and nothing expires. The exception is an open transaction, which lives at the leader: the baton has
+//! only its id and sequence number. The bookmark is signed with the cluster's key. The other parts are not, since a client could set
+//! them by ordinary requests anyway.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use super::savepoints::Savepoints;
 use super::wire::Refusal;
 
 const MAGIC: &str = "tidemark1";
-const NOTHING_SEEN: &str = "-";
+const NO_BOOKMARK: &str = "-";
 /// The maximum number of SQL texts that a stream may store. Clients rely on 30 over HTTP, 100 over a WebSocket.
 const TEXTS_MAX: usize = 100;
 /// The maximum total size of the stored SQL texts, which travel in the baton with each request.
@@ -32,7 +32,7 @@ const TEXT_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Baton {
-    /// The newest state that the stream read or wrote.
+    /// The bookmark of the newest database state that the stream read or wrote.
     pub(super) seen: Option<Bookmark>,
     pub(super) state: StreamState,
 }
@@ -56,7 +56,7 @@ pub(super) struct StreamState {
     /// A transaction failed and was rolled back, and the client has not acknowledged that yet.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) undone: bool,
-    /// The last statement has rolled its own transaction back. Clients answer its failure with a ROLLBACK, which succeeds.
+    /// The last statement failed and rolled back its transaction. The ROLLBACK that clients send next must still succeed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) rolled_back: bool,
     /// The interactive transaction, if one is open.
@@ -95,7 +95,7 @@ impl StreamState {
         ConnectionState { counters, settings }
     }
 
-    /// Keeps the state that the node has returned.
+    /// Stores the connection's counters and PRAGMA settings that the node returned with a result.
     pub(super) fn keep(&mut self, state: &ConnectionState) {
         self.counters = state.counters;
         self.settings.clone_from(&state.settings);
@@ -173,7 +173,7 @@ pub(super) fn check_expanded(bytes: usize, limits: &Limits) -> Result<(), Refusa
 }
 
 pub(super) fn write(seen: Option<&Bookmark>, state: &StreamState) -> String {
-    let seen = seen.map_or_else(|| NOTHING_SEEN.to_owned(), Bookmark::to_string);
+    let seen = seen.map_or_else(|| NO_BOOKMARK.to_owned(), Bookmark::to_string);
     if *state == StreamState::default() {
         return format!("{MAGIC} {seen}");
     }
@@ -190,7 +190,7 @@ pub(super) fn read(baton: &str) -> Result<Baton, Failure> {
             None => (rest, StreamState::default()),
         };
         let seen = match seen {
-            NOTHING_SEEN => None,
+            NO_BOOKMARK => None,
             bookmark => Some(bookmark.parse().ok()?),
         };
         Some(Baton { seen, state })

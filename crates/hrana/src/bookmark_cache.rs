@@ -4,8 +4,7 @@
 //! gets that state or a later one. If there is no entry, because the client is new, the node restarted or the entry was
 //! evicted, the leader answers the first read.
 //!
-//! Keys are hashes. If two collide, the node refuses the bookmark of one for the other, and the leader answers that
-//! read.
+//! Keys are hashes. A collision is harmless: another database's bookmark fails verification, and the read goes to the leader.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -33,7 +32,7 @@ pub(crate) struct BookmarkCache {
 pub(crate) struct CacheKey(u64);
 
 impl BookmarkCache {
-    /// Builds a key from the token and the database tag in a bookmark, which is all that a node without a copy has.
+    /// Builds a key from the token and the database's tag, a short id that any node can read from a bookmark.
     pub(crate) fn key(&self, headers: &HeaderMap, tag: u32) -> CacheKey {
         let token = headers.get(AUTHORIZATION).map(|token| token.as_bytes());
         CacheKey(self.hasher.hash_one((token, tag)))

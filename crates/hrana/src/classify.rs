@@ -1,5 +1,4 @@
-//! Finds out what a stream must know before SQLite sees the SQL: where statements end, which of them concern
-//! transactions or settings, and which parameters they have.
+//! Scans SQL without SQLite: splits it into statements, detects transaction control and PRAGMAs, and lists parameters.
 
 use tidemark_protocol::connection_state::is_on;
 use tidemark_protocol::interactive::Mode;
@@ -56,7 +55,7 @@ pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
         let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
         for token in std::iter::once(first).chain(rest) {
             if is_first && token.kind == TokenKind::Parameter && parameters.len() < RECORDED_MAX {
-                parameter(&mut parameters, token.text);
+                add_parameter(&mut parameters, token.text);
             }
             if head.len() < HEAD_TOKENS {
                 head.push(token.text);
@@ -149,7 +148,7 @@ fn pragma(rest: &[&str]) -> Kind {
 }
 
 /// Gives a parameter its number, as SQLite does.
-fn parameter<'t>(parameters: &mut Vec<Option<&'t str>>, text: &'t str) {
+fn add_parameter<'t>(parameters: &mut Vec<Option<&'t str>>, text: &'t str) {
     let number = text.strip_prefix('?').map(str::parse::<usize>);
     match number {
         Some(Ok(number)) if number > PARAMETERS_MAX => {}

@@ -1,13 +1,13 @@
-//! `GET dump`: returns the database as SQL in one transaction. Turso's shell asks for it at `.dump`.
+//! `GET dump`: returns the database as an SQL script with one transaction, for `.dump` in Turso's shell.
 //!
-//! 1. A read under the client's contract shows that this node is fresh enough. Otherwise the leader gets the request. If
-//!    no leader can be reached and the client named no contract, it gets this node's copy, and a comment near the top says so.
-//! 2. A SQL thread writes the export to the spool. The disk sets its pace, so a slow client holds no thread and no snapshot.
+//! 1. If the local copy is not fresh enough for the client, the request goes to the leader. If no leader is reachable and the client
+//!    requested no consistency level, the local copy is dumped with a warning comment.
+//! 2. A SQL thread writes the dump to a temporary file, so that a slow client holds no thread and no snapshot.
 //! 3. The response streams that file while it grows.
 //!
-//! Only a whole dump ends with `COMMIT`. A failure within the first [`HELD_BYTES_MAX`] gets an HTTP error status. After a later one
-//! the text ends with `ROLLBACK` and the connection breaks, for clients that look at neither the status nor the text. With HTTP/1.0 a
-//! broken connection looks like the end, so there the answer waits for the whole dump, and states its length.
+//! A partial dump must never look complete. A failure within the first [`BUFFERED_BYTES_MAX`] gets an HTTP error status. After a later
+//! failure, the script ends with `ROLLBACK` instead of `COMMIT`, and the connection is aborted. HTTP/1.0 clients cannot detect an
+//! abort, so their response waits for the whole dump and has a `Content-Length`.
 
 use std::io;
 use std::sync::Arc;
@@ -45,19 +45,19 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::address::{addressed, database};
+use super::address::{database, with_db_in_path};
 use super::job::is_bookmark_error;
 use super::refusal;
 use crate::api::{HranaGateway, Shared};
 
 /// The answer begins when the export has ended or has written this much.
-const HELD_BYTES_MAX: u64 = 1 << 20;
+const BUFFERED_BYTES_MAX: u64 = 1 << 20;
 /// Bytes that are sent at a time.
 const PIECE_BYTES: u64 = 256 << 10;
 /// The time that the export may take. The client may take longer to fetch it.
-const EXPORT_MAX: Duration = Duration::from_secs(600);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to let the last line of a failed dump flush before its connection is dropped.
-const LAST_LINE_WAIT: Duration = Duration::from_secs(1);
+const ABORT_DELAY: Duration = Duration::from_secs(1);
 
 const SQL: HeaderValue = HeaderValue::from_static("application/sql");
 const NO_STORE: HeaderValue = HeaderValue::from_static("private, no-store");
@@ -86,7 +86,7 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
                     DumpSource::Forwarded(response)
                         if is_held && response.status().is_success() =>
                     {
-                        return spooled(&gateway, response).await;
+                        return buffer_in_spool(&gateway, response).await;
                     }
                     DumpSource::Forwarded(response) => return Ok(response),
                     DumpSource::Fresh(database, seen) => (database, seen, false),
@@ -128,7 +128,7 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
 }
 
 /// Returns another node's dump once all of it has arrived.
-async fn spooled(gateway: &HranaGateway, dump: Response) -> Result<Response, Failure> {
+async fn buffer_in_spool(gateway: &HranaGateway, dump: Response) -> Result<Response, Failure> {
     let (head, body) = dump.into_parts();
     let mut file = gateway
         .transfer_resources
@@ -205,8 +205,8 @@ async fn catch_up(
         && !options.forwarded
         && !head.headers.contains_key(headers::READ)
         && options.on_miss != OnMiss::Error;
-    let mut is_alone = false;
-    let head = addressed(head, name);
+    let mut is_leaderless = false;
+    let head = with_db_in_path(head, name);
     loop {
         let failure = match probe(
             gateway,
@@ -219,21 +219,21 @@ async fn catch_up(
         )
         .await
         {
-            Ok(ProbeOutcome::Here(id, bookmark)) if is_alone => {
+            Ok(ProbeOutcome::Here(id, bookmark)) if is_leaderless => {
                 return Ok(DumpSource::Stale(id, bookmark));
             }
             Ok(ProbeOutcome::Here(id, bookmark)) => return Ok(DumpSource::Fresh(id, bookmark)),
             Ok(ProbeOutcome::Forwarded(response)) => return Ok(DumpSource::Forwarded(response)),
             Err(failure) => failure,
         };
-        if is_alone {
+        if is_leaderless {
             return Err(failure);
         }
         // Without a leader, fall back to the local copy, unless a cached bookmark requires the client's own writes.
         let no_leader = failure.kind == FailureKind::Unavailable && is_outage(&failure);
         if takes_any && no_leader && options.read == ReadContract::FirstPrimary {
             (options.read, options.on_miss) = (ReadContract::FirstUnconstrained, OnMiss::Stale);
-            is_alone = true;
+            is_leaderless = true;
             continue;
         }
         // The database was restored or recreated since this client saw it. The leader has the newest state.
@@ -274,9 +274,9 @@ async fn begin(
         let caller = gateway.guard.attach(caller);
         let export = Operation::Export(database, dump_options, output);
         let exported = caller
-            .run::<Exported>(export, Deadline::after(EXPORT_MAX), None)
+            .run::<Exported>(export, Deadline::after(EXPORT_TIMEOUT), None)
             .await;
-        let exported = exported.map_err(|failure| gateway.explain_move(database, failure));
+        let exported = exported.map_err(|failure| gateway.explain_if_moved(database, failure));
         writer.lock().end(exported.map(drop));
     };
     // The task is detached. If it dies, the reader sees the progress channel close.
@@ -344,7 +344,11 @@ impl Reader {
 
     /// Waits until the response can start. Fails if the export fails before then.
     async fn wait_for_beginning(&mut self, is_held: bool) -> Result<(), Failure> {
-        let held = if is_held { u64::MAX } else { HELD_BYTES_MAX };
+        let held = if is_held {
+            u64::MAX
+        } else {
+            BUFFERED_BYTES_MAX
+        };
         match self.wait_for_more_than(held).await? {
             (bytes, Some(end)) if bytes <= held => end,
             _ => Ok(()),
@@ -369,7 +373,7 @@ impl Reader {
             Some(match reader.next_piece().await {
                 Ok(Some(piece)) => (vec![Ok(piece)], Some(reader)),
                 Ok(None) => (vec![Ok(Bytes::from(TRANSACTION_END))], None),
-                Err(failure) => (reader.broken_off(failure), None),
+                Err(failure) => (reader.error_trailer(failure), None),
             })
         });
         let first = [Bytes::from(TRANSACTION_BEGIN)].into_iter();
@@ -377,7 +381,7 @@ impl Reader {
         let pieces = first.chain(rest.flat_map(stream::iter));
         Body::from_stream(pieces.then(async |piece| {
             if piece.is_err() {
-                sleep(LAST_LINE_WAIT).await;
+                sleep(ABORT_DELAY).await;
             }
             piece
         }))
@@ -398,7 +402,7 @@ impl Reader {
     }
 
     /// The last pieces of a dump that failed.
-    fn broken_off(&self, failure: Failure) -> Vec<Result<Bytes, Failure>> {
+    fn error_trailer(&self, failure: Failure) -> Vec<Result<Bytes, Failure>> {
         warn!(kind = failure.kind.name(), %failure, "a dump broke off");
         let reason = failure.message.replace(['\n', '\r'], " ");
         let last = format!("ROLLBACK; -- this dump is incomplete: {reason}\n");

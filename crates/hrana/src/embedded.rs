@@ -6,12 +6,12 @@
 //! | `GET export/G` | the whole file, for a client that has none |
 //! | `GET sync/G/a/b` | frames from `a` on of generation G, one transaction; or 400 with the newest generation, if there are none |
 //!
-//! [`tidemark_protocol::embedded`] defines generations. The leader answers, and other nodes forward. These clients
-//! write as remote ones do, and pull after each write.
+//! A generation is a numbered sequence of WAL frames: see [`tidemark_protocol::embedded`]. The leader answers, and other nodes
+//! forward. These clients send their writes as SQL over Hrana, and pull after each write.
 //!
 //! Traps:
 //! - The client takes a 400 or 500 for an error only if its body has no `generation`.
-//! - `b` is only a hint from the client, not a limit of its memory. The node sends whole transactions, even longer ones.
+//! - The node always sends whole transactions, even past frame `b`. The client accepts that.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -39,12 +39,12 @@ use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
 use tidemark_router::forwarder::Outgoing;
 use tidemark_router::{Attempt, ExtraRetry, Routable};
 
-use super::address::{addressed, database};
+use super::address::{database, with_db_in_path};
 use super::refusal;
 use crate::api::{HranaGateway, Shared};
 
 /// An answer is held in memory up to this size, and in the spool beyond it.
-const HELD_BYTES_MAX: usize = 1 << 20;
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
 const PAGES: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// Forbids caching, because the response changes with each write.
 const NO_STORE: HeaderValue = HeaderValue::from_static("private, no-store");
@@ -144,7 +144,7 @@ impl Routable for PullRequest<'_> {
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
-        Outgoing::read(Cow::Owned(addressed(self.head, self.name)), id)
+        Outgoing::read(Cow::Owned(with_db_in_path(self.head, self.name)), id)
     }
 
     fn forwarded(&self, response: Response) -> Response {
@@ -163,7 +163,7 @@ async fn pull_here(
     wanted: PullTarget,
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
-    let database = caller.resolved(name, options)?;
+    let database = caller.require_id(name, options)?;
     let buffer = Arc::new(Mutex::new(OutputBuffer::default()));
     let output: DumpOutput = {
         let (buffer, transfers) = (
@@ -215,7 +215,7 @@ struct OutputBuffer {
 impl OutputBuffer {
     /// Returns whether the piece could be stored.
     fn take(&mut self, piece: &[u8], transfers: &TransferResources) -> bool {
-        if self.file.is_none() && self.bytes.len() + piece.len() <= HELD_BYTES_MAX {
+        if self.file.is_none() && self.bytes.len() + piece.len() <= BUFFERED_BYTES_MAX {
             self.bytes.extend_from_slice(piece);
             return true;
         }

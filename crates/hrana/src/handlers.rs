@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tidemark_gateway::console;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::{NamePath, check_database, outside_path, variables};
+use tidemark_gateway::http::paths::{NamePath, check_database, database_in_headers, variables};
 use tidemark_gateway::http::web_socket::Upgrade;
 use tidemark_gateway::metrics::Route;
 use tidemark_protocol::d1::malformed;
@@ -62,13 +62,13 @@ pub(crate) fn match_path(method: &Method, path: &str) -> Option<DatabaseInPath> 
 pub(crate) async fn root(gateway: Shared, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
     match Upgrade::of(&mut head).await {
-        Ok(upgrade) => connect(gateway.0, outside_path(&head), head, upgrade),
+        Ok(upgrade) => connect(gateway.0, database_in_headers(&head), head, upgrade),
         Err(_) => console::page(head.headers).await,
     }
 }
 
 /// Serves the URL of a database, which only WebSockets use.
-pub(crate) async fn root_of(gateway: Shared, named: NamePath, request: Request) -> Response {
+pub(crate) async fn database_root(gateway: Shared, named: NamePath, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
     match Upgrade::of(&mut head).await {
         Ok(upgrade) => connect(gateway.0, variables(named), head, upgrade),
@@ -91,7 +91,7 @@ fn connect(
 
 /// Refuses a client whose URL ends with the database's name instead of a slash. Such a client resolves its paths
 /// against the parent, and so drops the name.
-pub(crate) async fn nameless(gateway: Shared, request: Request) -> Response {
+pub(crate) async fn refuse_missing_name(gateway: Shared, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let text = "the name of the database is missing: the URL must end with a slash, as in http://host/db/NAME/";
     let caller = &gateway.caller(Route::Hrana, &head);

@@ -1,15 +1,13 @@
-//! Interactive transactions: BEGIN comes in one request of a stream, and COMMIT in another.
+//! Interactive transactions: BEGIN comes in one HTTP request, and COMMIT in a later one.
 //!
-//! The leader holds the transaction. The baton has its id and the number of its steps, so the stream can continue at
-//! any node, which forwards its requests. Each step is taken once, so a used baton does not work again.
+//! The transaction lives at the leader, and other nodes forward its requests. Its operations (*steps*) are numbered. The baton, which
+//! the client sends back with each request, has the transaction's id and step number, so a reused baton is rejected.
 //!
-//! If the node ends a transaction, later statements must not run outside it. They fail until the client sends ROLLBACK, or a COMMIT,
-//! which fails too. A COMMIT that was already on its way is different: the leader, or its successor, looks up by the transaction's id
-//! whether it took effect.
+//! If the server rolls a transaction back, the client's later statements must not run in autocommit mode. They fail until the client
+//! sends ROLLBACK or COMMIT. If a COMMIT was already in flight, the current leader looks up its outcome by the transaction's id.
 //!
-//! Uncommitted work has no effect. So if the node no longer leads, the whole request runs again at the new leader, and
-//! fails there if an earlier request has read or written in its transaction. A transaction that has done neither begins
-//! again, at the new leader or in the cell to which the database has moved. Its client has seen nothing that could differ.
+//! A change of leader or a move of the database loses an open transaction. If it has not yet read or written, it restarts at the new
+//! leader, unnoticed by the client. Otherwise it fails.
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
@@ -21,14 +19,14 @@ use tidemark_router::outcome::await_outcome;
 use super::baton::{Open, Restartable};
 use super::classify::{Kind, only_statement};
 use super::refusal::{of_statement, refusal};
-use super::results::elements;
+use super::results::split_results;
 use super::stream::{EMPTY_RESULT, Failed, RunResult, Stop, Stream, no_transaction};
 use super::wire::Refusal;
 
 /// The result of a statement that returns nothing.
 const DONE: Bytes = Bytes::from_static(EMPTY_RESULT.as_bytes());
 /// The most bytes of savepoint statements that a baton carries to restart a transaction that has not read or written.
-const REPEATED_BYTES_MAX: usize = 4 << 10;
+const REPLAYED_BYTES_MAX: usize = 4 << 10;
 
 impl Stream<'_> {
     pub(super) async fn begin(&mut self, mode: Mode) -> Result<Result<Bytes, Refusal>, Stop> {
@@ -47,7 +45,7 @@ impl Stream<'_> {
             }
         };
         self.abandon();
-        self.not_begun = true;
+        self.begin_failed = true;
         Ok(Err(if failure.kind == FailureKind::Deadline {
             // SQLite reports this code when other writers take too long.
             refusal("SQLITE_BUSY", failure.message)
@@ -65,14 +63,14 @@ impl Stream<'_> {
         let count = statements.len();
         let query = self.gateway.statistics.identify(&statements);
         let unused = self.state.unused.clone();
-        let unused = unused.and_then(|unused| still_unused(unused, &statements));
+        let unused = unused.and_then(|unused| add_savepoint(unused, &statements));
         let action = self.run_action(statements, shape);
         let (failure, is_open) = match self.step_or_begin_again(action).await? {
             Ok(StepResult::Answer(answer)) => {
                 self.state.unused = unused;
                 self.gateway.count_query(self.database, &query, &answer);
                 self.note_read(&answer);
-                return Ok(Ok(elements(&answer.results, count)));
+                return Ok(Ok(split_results(&answer.results, count)));
             }
             Ok(StepResult::Ended(EndReason::Committed)) => {
                 let text = "an earlier try of this request committed the transaction; what this statement answered \
@@ -87,7 +85,7 @@ impl Stream<'_> {
             Ok(StepResult::OutOfOrder | StepResult::Forward(_)) => (baton_reused(), false),
             Err(failure) => (failure, false),
         };
-        let failed = self.failed(&failure);
+        let failed = self.record_failure(&failure);
         if !is_open && failed.refusal.code == "SQLITE_CONSTRAINT" {
             // `OR ROLLBACK` or `RAISE(ROLLBACK)`: the client's own SQL has ended the transaction, as on any connection.
             self.abandon();
@@ -135,7 +133,7 @@ impl Stream<'_> {
         })
     }
 
-    /// Marks the transaction as rolled back by the server. The client's further statements in it fail.
+    /// Marks the transaction as rolled back by the server, so that the client's remaining statements in it fail.
     fn mark_undone(&mut self) {
         self.abandon();
         self.state.undone = true;
@@ -230,7 +228,7 @@ impl Stream<'_> {
                 Err(Stop::Forward(why))
             }
             Ok(StepResult::Forward(_)) => Ok(Ok(StepResult::Ended(EndReason::Lost))),
-            // Another request has taken this step, and continues the transaction.
+            // The baton was reused. Leave the transaction open, since the request that used it first is continuing it.
             Ok(StepResult::OutOfOrder) => {
                 self.is_mid_step = false;
                 Err(Stop::Failed(baton_reused()))
@@ -274,12 +272,12 @@ impl Stream<'_> {
 }
 
 /// Records a savepoint statement in `unused`. Returns `None` for anything else, as the transaction then cannot be replayed.
-fn still_unused(mut unused: Restartable, statements: &[Statement]) -> Option<Restartable> {
+fn add_savepoint(mut unused: Restartable, statements: &[Statement]) -> Option<Restartable> {
     let [Statement { sql, .. }] = statements else {
         return None;
     };
     let bytes = sql.len() + unused.savepoints.iter().map(String::len).sum::<usize>();
-    if bytes > REPEATED_BYTES_MAX || only_statement(sql).ok()?.kind != Kind::Savepoint {
+    if bytes > REPLAYED_BYTES_MAX || only_statement(sql).ok()?.kind != Kind::Savepoint {
         return None;
     }
     unused.savepoints.push(sql.clone());

@@ -18,7 +18,7 @@ use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::trace;
 use tidemark_router::{Attempt, ExtraRetry, Routable};
 
-use super::address::addressed;
+use super::address::with_db_in_path;
 use super::baton::{self, Baton};
 use super::classify::{Kind, certainly_reads, only_statement};
 use super::refusal::refusal;
@@ -82,7 +82,7 @@ pub(super) struct Job<'r> {
 /// A job, with the state that carries over between its attempts.
 struct RoutedJob<'r> {
     job: &'r Job<'r>,
-    /// It is false once the node has refused the bookmark from the cache or the baton.
+    /// Whether to use the bookmarks from the cache and the baton. Cleared if one turns out to be invalid.
     trusts_bookmarks: bool,
 }
 
@@ -136,7 +136,7 @@ impl Routable for RoutedJob<'_> {
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {
-        let (head, body) = self.job.over_http();
+        let (head, body) = self.job.to_http_request();
         Outgoing {
             head: Cow::Owned(head),
             body,
@@ -223,9 +223,9 @@ impl Job<'_> {
     }
 
     /// Builds the HTTP request for the leader.
-    fn over_http(&self) -> (Parts, Bytes) {
+    fn to_http_request(&self) -> (Parts, Bytes) {
         if let Some(body) = self.body {
-            return (addressed(self.head, self.name), body.clone());
+            return (with_db_in_path(self.head, self.name), body.clone());
         }
         let baton = baton::write(self.baton.seen.as_ref(), &self.baton.state);
         let (path, body) = match self.work {
@@ -236,10 +236,10 @@ impl Job<'_> {
         };
         let mut head = self.head.clone();
         head.uri = Uri::from_static(path);
-        (addressed(&head, self.name), body)
+        (with_db_in_path(&head, self.name), body)
     }
 
-    /// Chooses the read contract for a client that sent no bookmark.
+    /// Chooses how fresh the reads must be, for a client that sent no bookmark.
     fn contract(
         &self,
         options: &RequestOptions,
@@ -265,7 +265,7 @@ impl Job<'_> {
         if let Some(bookmark) = header::parsed::<Bookmark>(response.headers(), BOOKMARK) {
             let cache = &self.gateway.bookmarks;
             cache.note(cache.key(&self.head.headers, bookmark.tag()), bookmark);
-            // This node may still hold a deleted database of that name. Then the leader must answer the next read.
+            // The local copy may be of a deleted database with the same name. Evict its bookmark, so the next read goes to the leader.
             if let Some(held) = self.gateway.names.resolve(self.name)
                 && held.tag() != bookmark.tag()
             {
@@ -278,7 +278,7 @@ impl Job<'_> {
         let mut response = match self.work {
             Work::Message(request) => {
                 let result = match perform(stream, request).await {
-                    Err(Stop::Moved(done)) => Box::pin(resume_after_move::of_requests(
+                    Err(Stop::Moved(done)) => Box::pin(resume_after_move::resume_requests(
                         self,
                         stream,
                         (request, done),

@@ -1,25 +1,21 @@
 //! Hrana, the protocol of libSQL's and Turso's remote clients. Every node serves it.
 //!
-//! 1. The path, `x-namespace` or the first label of the host names the database ([`address`]).
-//! 2. The [`mod@baton`] has the state of the stream. A new stream begins without one.
-//! 3. [`stream`] and [`mod@batch`] submit the statements to the node, or the whole request goes to the leader
-//!    ([`job`]).
-//! 4. [`results`] and [`mod@refusal`] write what the client reads.
+//! A *stream* is a logical SQL connection that spans several HTTP requests. Each response has a *baton*, a string that the client
+//! sends back to continue the stream. The baton holds the stream's state, so streams never expire and any node can continue one. Only
+//! an open transaction is kept on a server, at the leader ([`interactive`]). For each request:
 //!
-//! Version 1 has no streams ([`v1`]). A WebSocket ([`socket`]) takes the same steps for each message. Embedded replicas
-//! write in this way too, and pull what is new through [`embedded`].
+//! 1. [`address`] finds the database, and [`mod@baton`] restores the stream's state.
+//! 2. [`stream`] and [`mod@batch`] run the statements, or [`job`] forwards the request to the leader.
+//! 3. [`results`] and [`mod@refusal`] write the results and errors.
 //!
-//! A read sees its client's earlier writes without the client's help: see [`crate::bookmark_cache`]. A client
-//! that moves between nodes must bring its baton, or the bookmark that each answer has in `x-d1-bookmark`.
+//! A WebSocket ([`socket`]) does this for each message. Version 1 has no streams ([`v1`]). [`embedded`] serves embedded replicas.
 //!
-//! A node keeps nothing for a stream between two requests, so streams never expire, and any node can continue one. The
-//! exception is an interactive transaction, which the leader holds ([`interactive`]). A transaction that begins and
-//! ends in the same batch runs as one request.
+//! At one node, a client always reads its own writes ([`crate::bookmark_cache`]). To keep that guarantee across nodes, it must send
+//! its baton, or the bookmark from the response header `x-d1-bookmark`.
 //!
 //! Invariants:
-//! - The status is 200 whatever the SQL did. Any other status means that nothing of the request ran, except for a write
-//!   of unknown outcome at another node.
-//! - The changes of one statement of a transaction never exist without the rest of that transaction.
+//! - SQL errors have status 200. Any other status means that nothing ran, except for a forwarded write whose outcome is unknown.
+//! - A transaction is never partly committed.
 
 #![allow(
     rustdoc::private_intra_doc_links,

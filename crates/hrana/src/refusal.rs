@@ -8,7 +8,7 @@ use tidemark_protocol::{Cause, Failure, FailureKind};
 use super::wire::Refusal;
 
 /// The prefix of SQLite's codes, also in its messages.
-const CODES: &str = "SQLITE_";
+const CODE_PREFIX: &str = "SQLITE_";
 /// This text precedes the extended code.
 const EXTENDED: &str = " (extended: ";
 
@@ -54,7 +54,7 @@ pub(super) fn of_statement(failure: &Failure) -> Refusal {
 fn of_sqlite(text: &str) -> Refusal {
     // The primary code is the last one before the extended code.
     let before = text.rfind(EXTENDED).unwrap_or(text.len());
-    let Some(at) = text[..before].rfind(&format!(": {CODES}")) else {
+    let Some(at) = text[..before].rfind(&format!(": {CODE_PREFIX}")) else {
         return refusal("SQLITE_UNKNOWN", text);
     };
     let (message, codes) = (&text[..at], &text[at + 2..]);

@@ -29,7 +29,7 @@ pub(super) struct Parts<'r> {
 }
 
 /// Splits the node's array of `count` results, without copying.
-pub(super) fn elements(array: &Bytes, count: usize) -> Vec<Bytes> {
+pub(super) fn split_results(array: &Bytes, count: usize) -> Vec<Bytes> {
     if count == 1 && array.len() > 2 {
         // The only element is everything between the brackets.
         return vec![array.slice(1..array.len() - 1)];
@@ -44,7 +44,7 @@ pub(super) fn parts(result: &Bytes) -> Parts<'_> {
     serde_json::from_slice(result).expect("a result has these parts")
 }
 
-/// Updates the counters from a replayed answer, which lacks the connection's state and the changes made by triggers and foreign keys.
+/// Updates `changes()` and similar counters from the stored results that a retry got. These omit changes by triggers and foreign keys.
 pub(super) fn replay_counters(counters: &mut Counters, results: &Bytes) {
     /// A statement's result, or the totals of a script.
     #[derive(Deserialize)]
@@ -120,9 +120,12 @@ mod tests {
     #[test]
     fn results_come_apart_at_the_right_places() {
         let array = Bytes::from(format!("[{RESULT},{RESULT}]"));
-        assert_eq!(elements(&array, 2), [RESULT, RESULT]);
-        assert_eq!(elements(&Bytes::from(format!("[{RESULT}]")), 1), [RESULT]);
-        assert_eq!(elements(&Bytes::from_static(b"[]"), 1), [""; 0]);
+        assert_eq!(split_results(&array, 2), [RESULT, RESULT]);
+        assert_eq!(
+            split_results(&Bytes::from(format!("[{RESULT}]")), 1),
+            [RESULT]
+        );
+        assert_eq!(split_results(&Bytes::from_static(b"[]"), 1), [""; 0]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Finishes a request whose database moved to another cell after one of its statements had committed.
 //!
 //! The request cannot restart in the new cell: its earlier statements would see the effects of later ones. So this node sends the
-//! rest to that cell, with the stream's baton, and joins the results. Parts that have run are replaced by no-ops. Every statement
-//! thus keeps its index, from which its id derives, and a client's retry still takes effect once.
+//! remaining statements to that cell, and merges the results. Finished statements are replaced by no-ops rather than removed, because
+//! the id that deduplicates a retried statement derives from its index.
 
 use axum::http::HeaderName;
 use bytes::Bytes;
@@ -22,11 +22,11 @@ use super::run_requests::batch_result;
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Condition, Refusal, Request, Step, Stmt};
 
-/// The statement at which a `sequence` request resumes. Resending it as a batch would change its transaction ids.
+/// A header with the index of the statement at which the new cell must resume a `sequence` request (an SQL script).
 const RESUME: HeaderName = HeaderName::from_static("tidemark-resume");
 
 /// The value of a request's response, if it has one.
-type Performed = Result<Option<Bytes>, Refusal>;
+type RequestResult = Result<Option<Bytes>, Refusal>;
 
 #[derive(Deserialize)]
 struct Answer<'a> {
@@ -56,16 +56,18 @@ struct Steps<'a> {
 }
 
 /// Sends the rest of `first` (after the steps in `done`) and `later` to the new cell. Returns a result for each.
-pub(super) async fn of_requests(
+pub(super) async fn resume_requests(
     job: &Job<'_>,
     stream: &mut Stream<'_>,
     (first, done): (&Request, Vec<Outcome>),
     later: &[Request],
-) -> Vec<Performed> {
+) -> Vec<RequestResult> {
     if let Request::Batch { batch } = first {
         let (count, batch) = (batch.steps.len(), rest_of(batch, &done));
         let mut results = send(job, stream, Request::Batch { batch }, later).await;
-        results[0] = Ok(Some(batch_result(&joined(done, &results[0], count)).into()));
+        results[0] = Ok(Some(
+            batch_result(&merge_outcomes(done, &results[0], count)).into(),
+        ));
         return results;
     }
     let mut head = job.head.clone();
@@ -105,7 +107,7 @@ pub(super) async fn whole_batch(
         Err(Stop::Moved(done)) => {
             let batch = rest_of(whole, &done);
             let results = send(job, stream, Request::Batch { batch }, later).await;
-            Ok(joined(done, &results[0], whole.steps.len()))
+            Ok(merge_outcomes(done, &results[0], whole.steps.len()))
         }
         outcomes => outcomes,
     }
@@ -119,20 +121,20 @@ fn rest_of(batch: &Batch, done: &[Outcome]) -> Batch {
     };
     let mut steps = vec![skipped; done.len()];
     steps.extend(batch.steps[done.len()..].iter().map(|step| Step {
-        condition: step.condition.as_ref().map(|it| settled(it, done)),
+        condition: step.condition.as_ref().map(|it| fold_condition(it, done)),
         stmt: step.stmt.clone(),
     }));
     Batch { steps }
 }
 
-fn settled(condition: &Condition, done: &[Outcome]) -> Condition {
-    let each = |conds: &[Condition]| conds.iter().map(|it| settled(it, done)).collect();
+fn fold_condition(condition: &Condition, done: &[Outcome]) -> Condition {
+    let each = |conds: &[Condition]| conds.iter().map(|it| fold_condition(it, done)).collect();
     match condition {
         Condition::Ok { step } | Condition::Error { step } if *step < done.len() => {
             constant(batch::holds(condition, done, true))
         }
         Condition::Not { cond } => Condition::Not {
-            cond: Box::new(settled(cond, done)),
+            cond: Box::new(fold_condition(cond, done)),
         },
         Condition::And { conds } => Condition::And { conds: each(conds) },
         Condition::Or { conds } => Condition::Or { conds: each(conds) },
@@ -150,7 +152,7 @@ fn constant(holds: bool) -> Condition {
 }
 
 /// Returns the outcomes of all `count` steps. If the rest failed as a whole, each of its steps has that failure.
-fn joined(mut done: Vec<Outcome>, rest: &Performed, count: usize) -> Vec<Outcome> {
+fn merge_outcomes(mut done: Vec<Outcome>, rest: &RequestResult, count: usize) -> Vec<Outcome> {
     if let Ok(Some(json)) = rest
         && let Ok(steps) = serde_json::from_slice::<Steps<'_>>(json)
     {
@@ -174,7 +176,7 @@ fn send<'a>(
     stream: &'a mut Stream<'_>,
     first: Request,
     later: &'a [Request],
-) -> BoxFuture<'a, Vec<Performed>> {
+) -> BoxFuture<'a, Vec<RequestResult>> {
     Box::pin(async move {
         let at = stream.place.0;
         let mut requests = vec![Request::GetAutocommit; at];
@@ -194,7 +196,7 @@ async fn exchange(
     job: &Job<'_>,
     stream: &mut Stream<'_>,
     requests: Vec<Request>,
-) -> Result<Vec<Performed>, Refusal> {
+) -> Result<Vec<RequestResult>, Refusal> {
     // Route by UUID, since the name may have been reused. Seeding the directory saves a lookup.
     let (uuid, directory) = (stream.database.to_string(), &job.gateway.directory);
     let names = job.name.parse::<DatabaseId>().is_err().then(|| Names {

@@ -44,7 +44,7 @@ pub(super) async fn pipeline_answer(
             match perform(stream, request).await {
                 Err(Stop::Moved(done)) => {
                     let later = &requests[at + 1..];
-                    elsewhere = Box::pin(resume_after_move::of_requests(
+                    elsewhere = Box::pin(resume_after_move::resume_requests(
                         job,
                         stream,
                         (request, done),
@@ -91,7 +91,7 @@ pub(super) async fn perform(
             Ok(None)
         }
         Request::Execute { stmt } => {
-            let ready = stream.ready(stmt);
+            let ready = stream.bind_stmt(stmt);
             stream.execute(stmt, ready).await?.map(Some)
         }
         // Boxed, so that the future of a single statement stays small.

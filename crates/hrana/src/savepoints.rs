@@ -1,6 +1,6 @@
-//! A transaction that a SAVEPOINT began, in place of a BEGIN. It commits when that savepoint is released.
+//! Emulates SQLite's rule that a SAVEPOINT outside a transaction begins one, and that releasing it commits.
 //!
-//! The node supports only explicit BEGIN and COMMIT. So the stream tracks the savepoint names, to recognize which RELEASE commits.
+//! The node's API has only explicit BEGIN and COMMIT. So this module tracks the savepoint names, to detect which RELEASE commits.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ impl Stream<'_> {
     /// Runs a savepoint statement outside a transaction, or in one that a savepoint began.
     pub(super) async fn savepoint(
         &mut self,
-        step: Step,
+        step: SavepointOp,
         statement: Statement,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
         if self.state.savepoints.commits(&step) {
@@ -29,9 +29,9 @@ impl Stream<'_> {
         if let Err(refused) = self.state.savepoints.check_room(&step) {
             return Ok(Err(refused));
         }
-        let begins = self.is_autocommit() && !self.is_interrupted();
+        let begins = self.is_autocommit() && !self.is_aborted();
         if begins {
-            if let Step::Release(name) | Step::RollBackTo(name) = &step {
+            if let SavepointOp::Release(name) | SavepointOp::RollBackTo(name) = &step {
                 let text = format!("SQLite error: no such savepoint: {name}");
                 return Ok(Err(refusal("SQLITE_UNKNOWN", text)));
             }
@@ -53,17 +53,17 @@ impl Stream<'_> {
 
 /// A statement about a savepoint, with the name in lower case.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum SavepointOp {
     Set(String),
     Release(String),
     RollBackTo(String),
 }
 
-impl Step {
+impl SavepointOp {
     /// Parses a savepoint statement. Returns `None` if it is malformed, which leaves the error to SQLite.
     pub(super) fn read(sql: &str) -> Option<Self> {
         let words = tokens(sql).filter(|token| !token.ends_statement);
-        let words: Vec<String> = words.take(7).map(|token| plain(token.text)).collect();
+        let words: Vec<String> = words.take(7).map(|token| normalize(token.text)).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         Some(match words[..] {
             ["savepoint", name] => Self::Set(name.to_owned()),
@@ -77,7 +77,7 @@ impl Step {
 }
 
 /// A word as SQLite compares it: without quotes, and in lower case.
-fn plain(word: &str) -> String {
+fn normalize(word: &str) -> String {
     tidemark_protocol::sql::unquoted(word).to_ascii_lowercase()
 }
 
@@ -91,13 +91,13 @@ impl Savepoints {
     }
 
     /// Whether the statement ends the transaction.
-    fn commits(&self, step: &Step) -> bool {
-        matches!(step, Step::Release(name) if self.find(name) == Some(0))
+    fn commits(&self, step: &SavepointOp) -> bool {
+        matches!(step, SavepointOp::Release(name) if self.find(name) == Some(0))
     }
 
     /// Refuses a new savepoint if the names would exceed `NAME_BYTES_MAX`.
-    fn check_room(&self, step: &Step) -> Result<(), Refusal> {
-        let Step::Set(name) = step else {
+    fn check_room(&self, step: &SavepointOp) -> Result<(), Refusal> {
+        let SavepointOp::Set(name) = step else {
             return Ok(());
         };
         let names = self.0.iter().chain([name]);
@@ -112,11 +112,11 @@ impl Savepoints {
     }
 
     /// Records a statement that has succeeded.
-    fn note(&mut self, step: Step) {
+    fn note(&mut self, step: SavepointOp) {
         let kept = match step {
-            Step::Set(name) => return self.0.push(name),
-            Step::Release(name) => self.find(&name),
-            Step::RollBackTo(name) => self.find(&name).map(|at| at + 1),
+            SavepointOp::Set(name) => return self.0.push(name),
+            SavepointOp::Release(name) => self.find(&name),
+            SavepointOp::RollBackTo(name) => self.find(&name).map(|at| at + 1),
         };
         self.0.truncate(kept.unwrap_or(self.0.len()));
     }
@@ -143,11 +143,11 @@ mod tests {
             ("ROLLBACK TRANSACTION TO SAVEPOINT b", false),
             ("RELEASE SAVEPOINT 'a'", true),
         ] {
-            let step = Step::read(sql).expect(sql);
+            let step = SavepointOp::read(sql).expect(sql);
             assert_eq!(savepoints.commits(&step), commits, "{sql}");
             savepoints.note(step);
         }
         assert!(savepoints.is_empty());
-        assert_eq!(Step::read("RELEASE a b"), None);
+        assert_eq!(SavepointOp::read("RELEASE a b"), None);
     }
 }

@@ -1,10 +1,11 @@
 //! Hrana over a WebSocket: versions 1 to 3, as JSON.
 //!
-//! Each request is a [`Job`](super::job::Job), as over HTTP: its token is checked, it counts against the limits, and it
-//! may be forwarded. On a socket, streams have numbers instead of batons, and stored texts belong to the connection.
+//! Each request is a [`Job`](super::job::Job), as over HTTP: its token is checked, it counts against the limits, and it may be
+//! forwarded. One socket carries several *streams* (logical SQL connections), which the client identifies by number. They share the
+//! stored SQL texts.
 //!
 //! The requests of one stream run in order, and those of different streams concurrently. A client whose `hello` was accepted is never
-//! cut off for being idle, since some clients do not reconnect; the node pings it. Any other socket is closed after [`HELLO_WAIT`],
+//! cut off for being idle, since some clients do not reconnect; the node pings it. Any other socket is closed after [`HELLO_TIMEOUT`],
 //! so that unauthenticated clients cannot occupy the node's connections.
 
 mod connection;
@@ -25,7 +26,7 @@ use futures_util::{SinkExt, StreamExt};
 use tidemark_gateway::http::admission::memory_failure;
 use tidemark_gateway::http::sockets::LIBSQL_BYTES;
 use tidemark_gateway::http::web_socket::{
-    HELLO_WAIT, Refused, SEND_WAIT, Socket, Upgrade, close, fragment,
+    HELLO_TIMEOUT, Refused, SEND_TIMEOUT, Socket, Upgrade, close, fragment,
 };
 use tidemark_gateway::http::{envelope, header};
 use tidemark_host::eager::eager;
@@ -77,7 +78,7 @@ pub(super) fn upgrade(
     response.headers_mut().extend(headers);
     tokio::spawn(async move {
         let Some(io) = io.await else { return };
-        let (admission, head) = (&gateway.admission, template(head));
+        let (admission, head) = (&gateway.admission, request_head(head));
         let bytes_max = admission.limits().body_bytes_max;
         let config = WebSocketConfig::default()
             .max_message_size(Some(bytes_max))
@@ -102,7 +103,7 @@ pub(super) fn upgrade(
 }
 
 /// Turns the head of the upgrade into the head of each request.
-fn template(mut head: Parts) -> Parts {
+fn request_head(mut head: Parts) -> Parts {
     head.method = Method::POST;
     for name in [
         AUTHORIZATION,
@@ -114,7 +115,7 @@ fn template(mut head: Parts) -> Parts {
     ] {
         head.headers.remove(name);
     }
-    // All writes of the connection would share this id, and all but the first would count as retries.
+    // Drop the request id, or all writes on the socket would share it and be deduplicated as retries of the first.
     head.headers.remove(headers::REQUEST_ID);
     head.headers.remove(headers::RETRY);
     head.extensions.clear();
@@ -124,14 +125,14 @@ fn template(mut head: Parts) -> Parts {
 /// Reads and answers messages until the client disconnects or violates the protocol.
 async fn serve(socket: &mut Socket, connection: &mut Connection) {
     let mut pings = interval(PING_EVERY);
-    let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_WAIT));
+    let mut hello_due = std::pin::pin!(sleep_until(Instant::now() + HELLO_TIMEOUT));
     while socket.shrink().await.is_some() {
         let (has_room, was_admitted) = (connection.has_room(), connection.was_admitted);
         socket.get_mut().takes_large_messages = was_admitted;
         let outgoing = tokio::select! {
             biased;
             () = &mut hello_due, if !was_admitted => {
-                close(CloseCode::Policy, &format!("no hello was accepted within {HELLO_WAIT:?}"))
+                close(CloseCode::Policy, &format!("no hello was accepted within {HELLO_TIMEOUT:?}"))
             }
             Some((answer, _counted)) = connection.next_answer() => match send_text(socket, answer).await {
                 Some(()) => continue,
@@ -148,10 +149,10 @@ async fn serve(socket: &mut Socket, connection: &mut Connection) {
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => continue,
                 Some(Ok(Message::Close(_))) => {
                     // Flush the close reply that the library has queued. A failure only means that the client is gone.
-                    let _ = timeout(SEND_WAIT, socket.flush()).await;
+                    let _ = timeout(SEND_TIMEOUT, socket.flush()).await;
                     return;
                 }
-                Some(Err(error)) => match explain(&error) {
+                Some(Err(error)) => match close_frame_for(&error) {
                     Some(close) => close,
                     None => return,
                 },
@@ -178,7 +179,7 @@ async fn send_text(socket: &mut Socket, mut text: Bytes) -> Option<()> {
 /// Sends a frame. Returns `None` on an error or timeout, after which the socket must be dropped.
 async fn send(socket: &mut Socket, frame: Message) -> Option<()> {
     match socket.get_ref().has_large_message() {
-        true => Box::pin(timeout(SEND_WAIT, socket.send(frame)))
+        true => Box::pin(timeout(SEND_TIMEOUT, socket.send(frame)))
             .await
             .ok()?
             .ok(),
@@ -187,7 +188,7 @@ async fn send(socket: &mut Socket, frame: Message) -> Option<()> {
 }
 
 /// Returns the frame that tells the client why its message could not be read. `None`: the connection is broken.
-fn explain(error: &SocketError) -> Option<Message> {
+fn close_frame_for(error: &SocketError) -> Option<Message> {
     if let SocketError::Capacity(CapacityError::MessageTooLong { max_size, .. }) = error {
         let reason = format!(
             "the message exceeds the limit of {max_size} bytes: send less at a time, or raise --body-size"

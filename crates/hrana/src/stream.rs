@@ -1,11 +1,10 @@
-//! Runs the statements of one request of a stream.
+//! Runs the statements of one Hrana request on a *stream*, which is a logical SQL connection.
 //!
-//! A statement outside a transaction is a request of its own to the node: a read may run here, and a write runs at the
-//! leader. Statements that belong together are submitted together ([`super::batch`], [`Stream::sequence`]).
+//! Outside a transaction, each statement is submitted to the node separately, unless [`super::batch`] or [`Stream::sequence`] groups
+//! them. Reads may run at any node, and writes only at the leader.
 //!
-//! A node that does not lead writes nothing. So when one statement turns out to need the leader, nothing has happened
-//! yet, and the whole request is forwarded unchanged ([`Stop::Forward`]). Once something was written here, every later
-//! problem is reported as the failure of one statement, because the others must not run again.
+//! If a statement needs the leader and nothing has been written yet, the whole request is forwarded ([`Stop::Forward`]). After a
+//! write, that would repeat the write, so any later problem is reported as an error of the individual statement.
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
@@ -29,9 +28,9 @@ use super::batch::{DONE, Outcome};
 use super::baton::{Open, StreamState};
 use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
-use super::results::{elements, replay_counters, without_rows};
+use super::results::{replay_counters, split_results, without_rows};
 use super::resume_after_move::statements_done;
-use super::savepoints::Step;
+use super::savepoints::SavepointOp;
 use super::wire::{Refusal, Stmt, Text};
 use crate::api::HranaGateway;
 use crate::bookmark_cache::newer;
@@ -54,7 +53,7 @@ pub(super) const JOURNAL_MODE: &str = concat!(
     zero_counters!(),
 );
 /// The description of a statement that the gateway handles itself.
-const COMMAND: &str = r#"{"params":[],"cols":[],"is_explain":false,"is_readonly":true}"#;
+const EMPTY_DESCRIPTION: &str = r#"{"params":[],"cols":[],"is_explain":false,"is_readonly":true}"#;
 const JOURNAL_MODE_DESCRIBED: &str = concat!(
     r#"{"params":[],"cols":[{"name":"journal_mode","decltype":null}],"#,
     r#""is_explain":false,"is_readonly":true}"#,
@@ -109,10 +108,10 @@ pub(super) struct Stream<'r> {
     pub(super) options: RequestOptions,
     pub(super) state: StreamState,
     /// BEGIN was refused, and what follows in this request was meant for its transaction.
-    pub(super) not_begun: bool,
+    pub(super) begin_failed: bool,
     /// This request has advanced the open transaction, and the client has not yet received the new baton.
     pub(super) is_mid_step: bool,
-    /// The newest state that was read or written.
+    /// The bookmark of the newest database state that the stream read or wrote.
     pub(super) seen: Option<Bookmark>,
     pub(super) wrote: bool,
     pub(super) delivered: Option<Delivered>,
@@ -138,7 +137,7 @@ impl<'r> Stream<'r> {
             database,
             options,
             state,
-            not_begun: false,
+            begin_failed: false,
             is_mid_step: false,
             seen,
             wrote: false,
@@ -149,7 +148,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Classifies a statement and binds its arguments, without running it.
-    pub(super) fn ready(&self, stmt: &Stmt) -> Result<BoundStmt, Refusal> {
+    pub(super) fn bind_stmt(&self, stmt: &Stmt) -> Result<BoundStmt, Refusal> {
         let sql = self.sql(&stmt.text)?;
         let one = only_statement(sql).map_err(wrong_count)?;
         Ok(BoundStmt {
@@ -172,7 +171,7 @@ impl<'r> Stream<'r> {
         }
     }
 
-    /// Runs one statement on its own. `ready` is the result of [`Stream::ready`].
+    /// Runs one statement on its own. `bind_stmt` is the result of [`Stream::bind_stmt`].
     pub(super) async fn execute(
         &mut self,
         stmt: &Stmt,
@@ -193,7 +192,8 @@ impl<'r> Stream<'r> {
     ) -> Result<Result<Bytes, Refusal>, Stop> {
         let was_autocommit = self.is_autocommit();
         let is_outermost = was_autocommit || !self.state.savepoints.is_empty();
-        let step = (kind == Kind::Savepoint && is_outermost).then(|| Step::read(&statement.sql));
+        let step =
+            (kind == Kind::Savepoint && is_outermost).then(|| SavepointOp::read(&statement.sql));
         let done = match step.flatten() {
             Some(step) => Box::pin(self.savepoint(step, statement)).await?,
             None => self.dispatch(kind, statement).await?,
@@ -211,7 +211,7 @@ impl<'r> Stream<'r> {
         statement: Statement,
     ) -> Result<Result<Bytes, Refusal>, Stop> {
         let known = |result: &'static str| Bytes::from_static(result.as_bytes());
-        if let Some(refused) = self.interrupted(kind) {
+        if let Some(refused) = self.reject_if_aborted(kind) {
             return Ok(refused.map(known));
         }
         let is_open = self.state.open.is_some();
@@ -250,13 +250,13 @@ impl<'r> Stream<'r> {
     }
 
     /// Whether the next statement was meant for a transaction that no longer exists.
-    pub(super) fn is_interrupted(&self) -> bool {
-        self.not_begun || self.state.undone
+    pub(super) fn is_aborted(&self) -> bool {
+        self.begin_failed || self.state.undone
     }
 
     /// Returns the result of a statement that was meant for a transaction which no longer exists.
-    fn interrupted(&mut self, kind: Kind) -> Option<Result<&'static str, Refusal>> {
-        let text = if self.not_begun {
+    fn reject_if_aborted(&mut self, kind: Kind) -> Option<Result<&'static str, Refusal>> {
+        let text = if self.begin_failed {
             "the transaction did not begin"
         } else if self.state.undone {
             "the transaction was undone, as an earlier answer said; it ends with ROLLBACK"
@@ -264,7 +264,7 @@ impl<'r> Stream<'r> {
             return None;
         };
         if matches!(kind, Kind::Commit | Kind::Rollback) {
-            self.not_begun = false;
+            self.begin_failed = false;
             self.state.undone = false;
         }
         Some(if kind == Kind::Rollback {
@@ -283,8 +283,8 @@ impl<'r> Stream<'r> {
         if let Err(cut) = TruncationCheck::text(&sql) {
             return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
         }
-        if self.state.open.is_some() || self.is_interrupted() || statements_done(self).is_some() {
-            return self.one_by_one(&sql).await;
+        if self.state.open.is_some() || self.is_aborted() || statements_done(self).is_some() {
+            return self.run_separately(&sql).await;
         }
         let mut open = false;
         let mut has_work = false;
@@ -293,13 +293,13 @@ impl<'r> Stream<'r> {
             match one.kind {
                 Kind::Plain => has_work = true,
                 Kind::Begin(_) if open => return Ok(Err(nested_begin())),
-                Kind::Begin(Mode::Read) => return self.one_by_one(&sql).await,
+                Kind::Begin(Mode::Read) => return self.run_separately(&sql).await,
                 Kind::Begin(_) => open = true,
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
                 Kind::Commit => open = false,
                 Kind::Rollback if !open => return Ok(Err(no_transaction("rollback"))),
                 Kind::Rollback | Kind::Savepoint | Kind::Vacuum => {
-                    return self.one_by_one(&sql).await;
+                    return self.run_separately(&sql).await;
                 }
                 Kind::ForeignKeys(enforced) if !open => keyless = !enforced,
                 // These PRAGMAs have no effect in a script.
@@ -307,7 +307,7 @@ impl<'r> Stream<'r> {
             }
         }
         if open {
-            return self.one_by_one(&sql).await;
+            return self.run_separately(&sql).await;
         }
         if has_work {
             let statement = without_params(sql);
@@ -321,7 +321,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Runs the statements of a text, up to the first that fails.
-    async fn one_by_one(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
+    async fn run_separately(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
         let first = statements_done(self).unwrap_or(0);
         for (step, one) in statements(sql).enumerate().skip(first) {
             // Each write needs an id of its own, or the node takes it for a retry of the one before.
@@ -349,10 +349,10 @@ impl<'r> Stream<'r> {
             return Ok(Ok(Bytes::from_static(JOURNAL_MODE_DESCRIBED.as_bytes())));
         }
         if !matches!(known, Kind::Plain | Kind::Vacuum) {
-            return Ok(Ok(Bytes::from_static(COMMAND.as_bytes())));
+            return Ok(Ok(Bytes::from_static(EMPTY_DESCRIPTION.as_bytes())));
         }
-        // Python's client describes each statement first. If the description of a write began the snapshot of a deferred
-        // transaction, that write would fail beside any other writer. So the leader describes it outside the transaction.
+        // Describe a deferred transaction's first write outside the transaction. Otherwise describing, which Python's client always
+        // does first, would take a read snapshot, and the write would fail if another writer commits in between.
         let unused = self.state.unused.as_ref();
         let is_first_write = unused.is_some_and(|it| it.mode == Mode::Deferred) && !only_reads(sql);
         let statement = without_params(sql);
@@ -389,7 +389,7 @@ impl<'r> Stream<'r> {
         if self.bytes > ANSWER_BYTES_MAX {
             let max = ANSWER_BYTES_MAX;
             let failure = Failure::from(AnswerLimit::Bytes { max });
-            return Ok(Err(self.failed(&failure)));
+            return Ok(Err(self.record_failure(&failure)));
         }
         if self.state.open.is_some() {
             return self.run_in_transaction(statements, shape).await;
@@ -400,7 +400,7 @@ impl<'r> Stream<'r> {
         let (caller, id) = (self.caller, self.statement_id());
         let mut execute = match caller.statements(self.database, statements, id, &self.options) {
             Ok(execute) => execute,
-            Err(failure) if self.wrote => return Ok(Err(self.failed(&failure))),
+            Err(failure) if self.wrote => return Ok(Err(self.record_failure(&failure))),
             Err(failure) => return Err(Stop::Failed(failure)),
         };
         (execute.shape, execute.rules) = (shape.into(), rules);
@@ -411,7 +411,7 @@ impl<'r> Stream<'r> {
                 self.note(&answer);
                 let is_script = rules == Rules::Script;
                 if answer.repeated && !is_script && !has_shape(&answer.results, shape) {
-                    return Ok(Err(self.failed(&reused_request_id())));
+                    return Ok(Err(self.record_failure(&reused_request_id())));
                 }
                 if answer.repeated {
                     replay_counters(&mut self.state.counters, &answer.results);
@@ -419,7 +419,7 @@ impl<'r> Stream<'r> {
                 if is_script {
                     return Ok(Ok(Vec::new()));
                 }
-                let mut results = elements(&answer.results, count);
+                let mut results = split_results(&answer.results, count);
                 if results.is_empty() {
                     // An earlier try took effect, and its answer was too long to keep.
                     results = vec![Bytes::from_static(EMPTY_RESULT.as_bytes()); count];
@@ -430,16 +430,16 @@ impl<'r> Stream<'r> {
             Ok(Executed::Forward(_)) => {
                 let text = "this node leads no more: the statement did not run";
                 let failure = Failure::unavailable(text);
-                Ok(Err(self.failed(&failure)))
+                Ok(Err(self.record_failure(&failure)))
             }
             // Continue in the database's new cell, unless a BEGIN was refused: the baton cannot carry that state.
-            Err(failure) if self.wrote && !self.not_begun && self.may_have_moved(&failure) => {
+            Err(failure) if self.wrote && !self.begin_failed && self.may_have_moved(&failure) => {
                 Err(Stop::Moved(Vec::new()))
             }
             Err(failure) if self.wrote || is_statement_error(failure.kind) => {
                 // The statements may have taken effect, so the request must not run again.
                 self.wrote |= failure.kind == FailureKind::Unknown;
-                Ok(Err(self.failed(&failure)))
+                Ok(Err(self.record_failure(&failure)))
             }
             Err(failure) => Err(Stop::Failed(failure)),
         }
@@ -486,7 +486,7 @@ impl<'r> Stream<'r> {
     }
 
     /// Records a failure. The statements may still have changed the state of the connection.
-    pub(super) fn failed(&mut self, failure: &Failure) -> Failed {
+    pub(super) fn record_failure(&mut self, failure: &Failure) -> Failed {
         if let Some(state) = &failure.connection {
             self.state.keep(state);
         }
@@ -499,7 +499,7 @@ impl<'r> Stream<'r> {
 }
 
 impl Drop for Stream<'_> {
-    /// Rolls back the transaction if the client disconnected mid-step, since it lacks the baton to continue.
+    /// Rolls back the transaction if the client disconnected mid-request, as it cannot continue without the response's baton.
     fn drop(&mut self) {
         if let Some(Open(transaction, _)) = self.state.open
             && self.is_mid_step

@@ -39,7 +39,7 @@ pub(super) async fn answer(
 ) -> Result<Response, Stop> {
     let result = match whole {
         V1Request::Stmt(stmt) => {
-            let ready = stream.ready(stmt);
+            let ready = stream.bind_stmt(stmt);
             stream.execute(stmt, ready).await?
         }
         V1Request::Batch(batch) => {

@@ -51,9 +51,12 @@ pub fn start(gateway: &Arc<Gateway>, config: &GatewayConfig) -> Arc<dyn Api> {
 impl Api for LiveGateway {
     fn router(self: Arc<Self>) -> Router {
         let mut all = entries();
-        // WebSockets and what only a dev cluster has are not part of the OpenAPI description.
+        // The WebSocket route and the development-only route are not in the OpenAPI description.
         all.extend([
-            get("/tidemark/v1/apps/{app}/live", watch::live::of_app),
+            get(
+                "/tidemark/v1/apps/{app}/live",
+                watch::live::open_user_socket,
+            ),
             post("/tidemark/v1/apps/{app}/test-token", apps::test_token),
         ]);
         router_of(all, &self)
@@ -71,8 +74,8 @@ impl Api for LiveGateway {
         }
     }
 
-    fn invite_retry(&self, request: &HeaderMap, response: &mut Response) -> bool {
-        watch::response::invite_retry(request, response)
+    fn make_retryable(&self, request: &HeaderMap, response: &mut Response) -> bool {
+        watch::response::make_retryable(request, response)
     }
 }
 

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 pub const VARIABLE: &str = "CLOUDFLARE_ENV";
-/// wrangler looks for these in the current directory, not beside its configuration.
+/// The default `.env` files. wrangler reads them from the current directory.
 const FILES: [&str; 2] = [".env", ".env.local"];
 
-/// Returns the environment, and the file that names it. `files` replace the usual ones, and the last one wins.
+/// Returns `CLOUDFLARE_ENV` and the last file that sets it. Searches `files`, or the default ones if that is empty.
 pub fn environment(files: &[PathBuf]) -> anyhow::Result<Option<(String, &Path)>> {
     let usual = FILES.iter().map(Path::new).filter(|_| files.is_empty());
     for path in usual.chain(files.iter().map(PathBuf::as_path)).rev() {

@@ -15,11 +15,11 @@ const CONFLICT: [&str; 6] = [
     "_conflict-",
 ];
 /// Extensions of programming languages in which other tools allow migrations, mixed with SQL ones.
-const PROGRAMS: [&str; 11] = [
+const CODE_EXTENSIONS: [&str; 11] = [
     "cjs", "fizz", "go", "java", "js", "kt", "mjs", "py", "rb", "rs", "ts",
 ];
 /// Notes, settings and data with these extensions often lie beside migrations, under similar names.
-const COMPANIONS: [&str; 10] = [
+const DATA_EXTENSIONS: [&str; 10] = [
     "conf", "csv", "db", "json", "md", "sqlite", "sqlite3", "toml", "yaml", "yml",
 ];
 
@@ -50,7 +50,7 @@ pub struct FileName {
     pub version: Vec<u128>,
     /// The words after the version, in lower case, without direction words such as "up" and "down".
     pub words: Vec<String>,
-    /// How many words such as "down" the name begins and ends with. They alone do not make it a down migration.
+    /// The number of `DOWN` words at the start and end of the name. Only a hint: `5_scale_down.sql` may undo nothing.
     pub(crate) down_words: usize,
 }
 
@@ -65,8 +65,8 @@ pub(crate) fn intended_name(path: &str) -> Option<String> {
     let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
     let extension = extension.to_ascii_lowercase();
     if name.starts_with(['.', '#'])
-        || COMPANIONS.contains(&&*extension)
-        || PROGRAMS.contains(&&*extension)
+        || DATA_EXTENSIONS.contains(&&*extension)
+        || CODE_EXTENSIONS.contains(&&*extension)
     {
         return None;
     }
@@ -94,7 +94,7 @@ impl FileName {
         let (kind, name) = if !extension.eq_ignore_ascii_case("sql") {
             let is_numbered = flyway.is_some() || stem.starts_with(|it: char| it.is_ascii_digit());
             let is_test = lower.ends_with("_test") || has_part(&["test", "spec", "d"]);
-            let is_program = PROGRAMS.contains(&extension) && folders.is_empty();
+            let is_program = CODE_EXTENSIONS.contains(&extension) && folders.is_empty();
             (is_program && is_numbered && !is_test).then_some((Kind::Program, stem))?
         } else if DOWN.contains(&&*lower)
             || has_part(&DOWN)
@@ -165,8 +165,8 @@ impl FileName {
         !self.version.is_empty() && self.version == other.version && own.eq(others)
     }
 
-    /// Whether the other name has the same number or the same description. The number may follow a letter, as in `v1_name.sql`.
-    pub fn may_have_become(&self, other: &Self) -> bool {
+    /// Whether `other` may be this file renamed: it has the same number (also as in `v1_name.sql`) or description.
+    pub fn may_be_renamed_to(&self, other: &Self) -> bool {
         let has_digit = |word: &&String| word.contains(|it: char| it.is_ascii_digit());
         let [own, others] = [self, other].map(|name| {
             let label = name

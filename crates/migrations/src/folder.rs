@@ -25,7 +25,7 @@ const MATCHING: MatchOptions = MatchOptions {
 pub struct Folder {
     pub path: PathBuf,
     /// Whether the database is in wrangler's configuration, so that wrangler may apply these files too.
-    pub is_wranglers: bool,
+    pub uses_wrangler: bool,
     /// Tells the user of a subfolder that cannot be read. The default prints nothing.
     pub note: fn(fmt::Arguments<'_>),
     /// wrangler's `migrations_pattern`, relative to `path`.
@@ -41,7 +41,7 @@ impl Folder {
         };
         Ok(Self {
             path,
-            is_wranglers: false,
+            uses_wrangler: false,
             note: |_| {},
             pattern: pattern.map(parse).transpose()?,
         })
@@ -97,7 +97,7 @@ impl Folder {
             let path = self.path.join(&folder);
             let context = || format!("read the folder '{}'", path.display());
             let entries = fs::read_dir(&path);
-            // A subfolder without a number is no migration, so it need not be readable.
+            // Skip an unreadable subfolder unless its name starts with a digit, which suggests that it holds a migration.
             if let Err(error) = &entries
                 && folder.starts_with(|it: char| !it.is_ascii_digit())
             {

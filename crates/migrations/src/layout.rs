@@ -14,8 +14,8 @@ use crate::sections;
 /// drizzle-kit before 1.0 lists its migrations in this file.
 const JOURNAL: &str = "meta/_journal.json";
 /// Separates the file name from the checksum in the recorded name of a repeatable migration.
-pub const CHECKSUM_SIGN: &str = " #";
-/// A version from this number on is a year, a date or a time.
+pub const CHECKSUM_SEPARATOR: &str = " #";
+/// Version numbers at or above this are assumed to be dates or timestamps.
 const DATE_MIN: u128 = 2000;
 
 #[derive(Debug)]
@@ -34,9 +34,10 @@ pub struct MigrationFile {
     /// For a repeatable migration, the recorded names of its earlier runs, which the next run replaces.
     pub earlier_runs: Vec<String>,
     /// If the migration cannot be applied: the reason, and what the user should do.
-    pub objection: Option<String>,
-    /// Whether this is a Flyway baseline that cannot run here, but stays pending because files up to its version may be missing.
-    pub is_out_of_reach: bool,
+    pub rejection_reason: Option<String>,
+    /// Whether this is a Flyway baseline (a full schema, for new databases only) whose version this database may be unable to reach,
+    /// because migration files before it seem to be missing.
+    pub has_version_gap: bool,
 }
 
 /// The folder's files and the database's applied migrations, from which the layout is computed.
@@ -57,7 +58,7 @@ impl Layout {
         Self::after_flyway(folder, recorded, &[])
     }
 
-    /// `by_flyway` are the files that Flyway itself has applied. A database that has any is not new, and runs no baseline.
+    /// Computes the layout, counting the files that Flyway has applied (`by_flyway`). If there are any, no baseline runs.
     pub fn after_flyway(
         folder: &Folder,
         recorded: &[&str],
@@ -74,7 +75,7 @@ impl Layout {
         ensure!(
             !files.is_empty()
                 || left_out.is_empty()
-                || scan.of_flyway('B').any(FileName::is_at_top),
+                || scan.flyway_files('B').any(FileName::is_at_top),
             "no file in '{}' is a migration: name the folder that has them with --dir. It has {}",
             folder.path.display(),
             left_out
@@ -93,8 +94,8 @@ impl Layout {
             migrations.push(MigrationFile {
                 name: scan.recorded_name(file)?,
                 earlier_runs: scan.earlier_runs(file),
-                objection: scan.objection(file, &files[..index], &files, &journal),
-                is_out_of_reach: scan.is_out_of_reach(file),
+                rejection_reason: scan.rejection_reason(file, &files[..index], &files, &journal),
+                has_version_gap: scan.has_version_gap(file),
                 file: file.clone(),
             });
         }
@@ -116,7 +117,7 @@ impl<'a> FolderScan<'a> {
         let has_plain = files.iter().any(is_numbered_plain);
         let is_of_other_tool = files.iter().any(|file| match file.kind {
             Kind::Plain if file.version.is_empty() => false,
-            Kind::Plain => (folder.read(&file.path)).is_ok_and(|it| sections::are_marked(&it)),
+            Kind::Plain => (folder.read(&file.path)).is_ok_and(|it| sections::has_directives(&it)),
             Kind::Up | Kind::Nested | Kind::Flyway(_) => !has_plain,
             Kind::Down | Kind::Program | Kind::Elsewhere => false,
         });
@@ -144,7 +145,7 @@ impl<'a> FolderScan<'a> {
     }
 
     fn reason_to_leave_out(&self, file: &FileName) -> Option<&'static str> {
-        if self.undoes(file) {
+        if self.is_down_migration(file) {
             return Some("it undoes a migration");
         }
         if let Some(is_match) = self.folder.matches(&file.path) {
@@ -164,7 +165,7 @@ impl<'a> FolderScan<'a> {
             Kind::Flyway(_) if !file.is_at_top() && !self.is_of_other_tool => {
                 Some("it is in a subfolder")
             }
-            Kind::Flyway('B') if self.is_out_of_reach(file) => None,
+            Kind::Flyway('B') if self.has_version_gap(file) => None,
             Kind::Flyway('B') if baseline.is_none_or(|it| it.path != file.path) => {
                 Some("only a new database begins with a baseline, the newest")
             }
@@ -187,12 +188,12 @@ impl<'a> FolderScan<'a> {
         }
     }
 
-    fn undoes(&self, file: &FileName) -> bool {
+    fn is_down_migration(&self, file: &FileName) -> bool {
         let mut peers = self.files.iter().filter(|it| it.version == file.version);
         match file.kind {
             Kind::Down => true,
-            _ if self.originals(file).any(|it| self.undoes(it)) => true,
-            // Flyway's `U` file undoes the `V` file of its version. refinery's is an ordinary migration, with its own version.
+            _ if self.originals(file).any(|it| self.is_down_migration(it)) => true,
+            // In Flyway, `U1__…` undoes `V1__…`. In refinery (another tool), a `U` file is an ordinary migration with no `V` twin.
             Kind::Flyway('U') => peers.any(|it| it.kind == Kind::Flyway('V')),
             _ if file.down_words == 0 => false,
             Kind::Plain if file.version.is_empty() => true,
@@ -208,12 +209,12 @@ impl<'a> FolderScan<'a> {
         self.files.iter().filter(move |it| copy.is_copy_of(it))
     }
 
-    fn of_flyway(&self, letter: char) -> impl Iterator<Item = &FileName> {
+    fn flyway_files(&self, letter: char) -> impl Iterator<Item = &FileName> {
         (self.files.iter()).filter(move |it| it.kind == Kind::Flyway(letter))
     }
 
-    /// Whether `baseline` is a Flyway baseline that covers versions which the database may lack, and no other file provides.
-    fn is_out_of_reach(&self, baseline: &FileName) -> bool {
+    /// Whether `baseline` is a Flyway baseline, and migration files between the database's version and its own seem missing.
+    fn has_version_gap(&self, baseline: &FileName) -> bool {
         let wanted = &baseline.version;
         let has_begun_later = self
             .baseline
@@ -231,17 +232,19 @@ impl<'a> FolderScan<'a> {
         if reached >= &wanted[..] {
             return false;
         }
-        let way = self.of_flyway('V').map(|it| &it.version[..]);
+        let way = self.flyway_files('V').map(|it| &it.version[..]);
         let way = way.filter(|it| reached < *it && *it <= &wanted[..]);
         let way = Vec::from_iter([reached].into_iter().chain(way));
         // Whether this part of the version restarts at 1 (1.5, then 2.1) rather than 0, judging by the earlier versions.
         let begins_with_one = |place: usize| {
-            let earlier = self.of_flyway('V').filter(|it| it.version[..] <= *reached);
+            let earlier = self
+                .flyway_files('V')
+                .filter(|it| it.version[..] <= *reached);
             let parts = earlier.chain(&done).map(|it| it.version.get(place));
             parts.min() == Some(Some(&1))
         };
         let follows = |before: &[u128], after: &[u128]| follows(before, after, begins_with_one);
-        // Gaps are normal in dates, or if there were gaps before. In that case, assume no file was pruned if the last applied one exists.
+        // Gaps prove nothing if versions are dates or had gaps before. Then trust the folder if it still has the last applied file.
         let has_had_gaps =
             reached[0] >= DATE_MIN || !done.is_sorted_by(|a, b| follows(&a.version, &b.version));
         let is_whole = has_had_gaps && self.files.iter().any(|it| it.version == reached);
@@ -254,7 +257,7 @@ impl<'a> FolderScan<'a> {
 
     /// Returns the recorded baseline if it covers this file's version but is not in this folder.
     fn missing_baseline(&self, file: &FileName) -> Option<&str> {
-        let is_in_doubt = file.kind == Kind::Flyway('V') && self.of_flyway('B').next().is_none();
+        let is_in_doubt = file.kind == Kind::Flyway('V') && self.flyway_files('B').next().is_none();
         let baseline = self.baseline.as_ref();
         let baseline = baseline.filter(|it| is_in_doubt && file.version <= it.version);
         baseline.map(|it| &*it.path)
@@ -303,7 +306,7 @@ impl<'a> FolderScan<'a> {
         struct Entry {
             tag: String,
         }
-        if self.folder.is_wranglers || !self.folder.path.join(JOURNAL).is_file() {
+        if self.folder.uses_wrangler || !self.folder.path.join(JOURNAL).is_file() {
             return Ok(Vec::new());
         }
         let journal = serde_json::from_str::<Journal>(&self.folder.read(JOURNAL)?);
@@ -335,7 +338,7 @@ impl<'a> FolderScan<'a> {
         }
         let checksum = Md5::digest(self.folder.read(path)?.replace("\r\n", "\n"));
         let checksum = u128::from_be_bytes(checksum.into());
-        let name = format!("{path}{CHECKSUM_SIGN}{checksum:032x}");
+        let name = format!("{path}{CHECKSUM_SEPARATOR}{checksum:032x}");
         let is_same = |old: &String| base_name(old) == base_name(&name);
         let last = self.earlier_runs(file).pop();
         Ok(last.filter(is_same).unwrap_or(name))
@@ -344,9 +347,12 @@ impl<'a> FolderScan<'a> {
     /// Returns the recorded names of a repeatable migration, including those from before it moved to another subfolder.
     fn earlier_runs(&self, file: &FileName) -> Vec<String> {
         let is_its = |recorded: &&&str| {
-            recorded.rsplit_once(CHECKSUM_SIGN).is_some_and(|(old, _)| {
-                old == file.path || (base_name(old) == base_name(&file.path) && !self.has_file(old))
-            })
+            recorded
+                .rsplit_once(CHECKSUM_SEPARATOR)
+                .is_some_and(|(old, _)| {
+                    old == file.path
+                        || (base_name(old) == base_name(&file.path) && !self.has_file(old))
+                })
         };
         self.recorded
             .iter()
@@ -355,7 +361,7 @@ impl<'a> FolderScan<'a> {
             .collect()
     }
 
-    fn objection(
+    fn rejection_reason(
         &self,
         file: &FileName,
         earlier: &[&FileName],
@@ -371,7 +377,7 @@ impl<'a> FolderScan<'a> {
         if let Err(error) = self.check_flyway_settings(file) {
             return Some(format!("{error:#}"));
         }
-        if self.is_out_of_reach(file) {
+        if self.has_version_gap(file) {
             return Some(format!(
                 "only a new database runs a baseline, and the folder may lack files between this database's version and that of \
                  the baseline: put them back, or, if none is missing, give --skip-baseline {}",
@@ -439,8 +445,8 @@ impl<'a> FolderScan<'a> {
     }
 }
 
-/// Whether no version lies between these two, as with 1.5 and 1.6, or 1.5 and 2.0. `begins_with_one` says whether the
-/// part in that place starts over at 1.
+/// Whether `after` directly follows `before`, as 1.6 or 2.0 follows 1.5. `begins_with_one(i)` is true if component `i` restarts at 1,
+/// so that 2.1 follows too.
 fn follows(before: &[u128], after: &[u128], begins_with_one: impl Fn(usize) -> bool) -> bool {
     let part = |at| before.get(at).copied().unwrap_or(0);
     let mut rest = after
@@ -478,7 +484,11 @@ mod tests {
         let (_directory, folder) = folder(files);
         let layout = Layout::of(&folder, recorded).unwrap();
         let shown = layout.migrations.iter().map(|it| {
-            let sign = if it.objection.is_some() { "!" } else { "" };
+            let sign = if it.rejection_reason.is_some() {
+                "!"
+            } else {
+                ""
+            };
             format!("{sign}{}", it.file.path)
         });
         assert_eq!(shown.collect::<Vec<_>>().join(" "), wanted);
@@ -589,7 +599,10 @@ mod tests {
             for copy in copies.into_iter().chain([format!("Copy of {original}")]) {
                 let (_directory, folder) = folder(&[original.as_str(), copy.as_str()]);
                 let layout = Layout::of(&folder, &[]).unwrap();
-                let runs = layout.migrations.iter().filter(|it| it.objection.is_none());
+                let runs = layout
+                    .migrations
+                    .iter()
+                    .filter(|it| it.rejection_reason.is_none());
                 let runs = Vec::from_iter(runs.map(|it| it.file.path.as_str()));
                 assert_eq!(runs, [original.as_str()], "{copy}");
             }
@@ -597,7 +610,10 @@ mod tests {
         for mark in ["old", "sql", "sync-conflict-20260101-ABC"] {
             let (_directory, folder) = folder(&["1_a.sql", &format!("1_a.{mark}.sql")]);
             let layout = Layout::of(&folder, &[]).unwrap();
-            let mut runs = layout.migrations.iter().filter(|it| it.objection.is_none());
+            let mut runs = layout
+                .migrations
+                .iter()
+                .filter(|it| it.rejection_reason.is_none());
             assert!(runs.all(|it| it.name == "1_a.sql"), "{mark}");
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! 1. [`wrangler`] and [`dotenv`] find the folder in the project's configuration.
 //! 2. [`folder`] lists the files, and [`file_name`] parses their names.
-//! 3. [`layout`] chooses and orders the migrations. [`second_folder`] finds the records that belong to another folder.
+//! 3. [`layout`] chooses and orders the migrations. [`second_folder`] finds applied migrations from other folders.
 //! 4. [`sections`] takes the part of a file that migrates up, and [`script`] prepares that SQL to run.
 
 pub mod dotenv;

@@ -1,10 +1,10 @@
-//! Prepares the SQL of a migration, so that rebuilding a table keeps the rows that refer to it.
+//! Rewrites a migration's SQL so that rebuilding a table does not delete rows of its child tables.
 //!
-//! With foreign keys on, `DROP TABLE` deletes those rows through `ON DELETE CASCADE`. Many files do not prevent that:
-//! drizzle-kit turns the keys off only for the first table that it rebuilds, and `defer_foreign_keys` stops no cascade.
-//! Such a `DROP TABLE` therefore runs with the keys off. The node checks all keys before it commits.
+//! Migrations often alter a table by copying it and dropping the original. With foreign keys on, that `DROP TABLE` triggers
+//! `ON DELETE CASCADE`, even under `defer_foreign_keys`, and drizzle-kit turns them off only for a file's first rebuild. So this
+//! module turns foreign keys off around such drops. The node still checks all foreign keys before it commits.
 //!
-//! Finding these drops in the text is a heuristic. The node checks whether rows were lost or duplicated, with `PRAGMA check_drops`.
+//! Rebuilds are detected heuristically. As a safeguard, `PRAGMA check_drops` makes the node check for lost or duplicated rows.
 
 use anyhow::ensure;
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
@@ -55,7 +55,7 @@ pub fn prepare(text: &str) -> anyhow::Result<String> {
             has_keys = *is_on;
         }
         if has_keys && must_not_cascade(&statements, &steps, index) {
-            // The PRAGMA is ignored after the file's BEGIN. In an import, the file's COMMIT commits nothing.
+            // The PRAGMA has no effect after the file's BEGIN, so COMMIT first. The import still runs as one real transaction.
             let (before, after) = match has_begun {
                 true => ("COMMIT;", "BEGIN;"),
                 false => ("", ""),
@@ -66,7 +66,7 @@ pub fn prepare(text: &str) -> anyhow::Result<String> {
             sql.push_str(statement);
         }
     }
-    // A file for sqlx may commit the transaction that its tool has begun, and begin another for the tool to commit.
+    // sqlx wraps each file in a transaction, so its files may use `COMMIT; … BEGIN;`. Close that last BEGIN.
     let mut frame = steps
         .iter()
         .filter(|step| [Step::Begin, Step::Commit].contains(step));
@@ -99,7 +99,7 @@ fn must_not_cascade(statements: &[&str], steps: &[Step], index: usize) -> bool {
     let later = &steps[index..];
     let is_rebuilt = steps.contains(&Step::RenameTo(table.clone()))
         || later.contains(&Step::Create(table.clone()));
-    // Files for D1 may expect the cascade, and copy the rows back. Without the cascade they would double them.
+    // Some migrations expect the cascade: they save the child rows and reinsert them. Disabling it would duplicate those rows.
     let copies_back = later.iter().zip(&statements[index..]).any(|(step, copy)| {
         let Step::CopyInto(child) = step else {
             return false;

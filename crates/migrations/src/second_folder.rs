@@ -1,8 +1,8 @@
-//! Finds the rows of the migrations table that belong to another folder.
+//! Finds the rows of the migrations table that were applied from another folder.
 //!
-//! A project may apply a folder of seeds besides its schema migrations, and number the files of each from 1. The table has only
-//! names, so each folder sees rows without a file, as it would after a rename. Such a row is attributed to another folder only if the
-//! table, the file names and the SQL are all consistent with that.
+//! A project may have two folders, such as `migrations` and `seeds`, that share one migrations table. The table stores only file
+//! names, so a row from the other folder looks like a file of this folder that was renamed or deleted. To distinguish these cases,
+//! this module searches nearby folders, and compares their file names, order and SQL with the table.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +28,7 @@ const CHANGE_SCHEMA: [&str; 2] = ["alter", "create"];
 pub struct SharedNames {
     /// Names that were applied from the other folder.
     pub theirs: BTreeMap<String, PathBuf>,
-    /// Records that may also be the earlier name of a pending file.
+    /// Names that were applied either from the other folder, or from a file of this folder that was since renamed.
     pub in_doubt: BTreeMap<String, PathBuf>,
     /// Names that both folders use for different SQL. Only one of the two files has run.
     pub clashes: BTreeMap<String, PathBuf>,
@@ -44,7 +44,7 @@ impl SharedNames {
 }
 
 /// Finds the recorded names for which another folder than `own` has a file.
-pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
+pub fn find_shared_names(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
     let mut found = SharedNames::default();
     let files = own.files()?;
     let is_own = |name: &str| files.iter().any(|it| it.path == name);
@@ -61,7 +61,7 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
         .filter(|it| it.kind != Kind::Elsewhere && !recorded.contains(&&*it.path));
     let pending = Vec::from_iter(pending);
     let pending_sql = Vec::from_iter(pending.iter().map(|it| sql_of(own, &it.path)));
-    let mut candidates = nearby(&own_path);
+    let mut candidates = nearby_folders(&own_path);
     candidates.retain(|path| recorded.iter().any(|name| path.join(name).is_file()));
     for path in candidates {
         let (are_seeds, are_others_seeds) =
@@ -78,14 +78,14 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
         let Ok(Layout { mut migrations, .. }) = Layout::of(&other, recorded) else {
             continue;
         };
-        // Flyway also runs the files of subfolders, and ours may be one.
+        // If `own` is a subfolder of the other folder, exclude its files from that folder's list.
         let is_above = own_path.starts_with(&other.path);
         migrations
             .retain(|it| !(is_above && other.path.join(&it.file.path).starts_with(&own_path)));
         let theirs = || migrations.iter().map(|it| &*it.name);
         let common = Vec::from_iter(theirs().filter(|name| is_own(name)));
         let in_other = |name: &str| (name.to_owned(), other.path.clone());
-        // A folder that has one of our files is a copy of ours.
+        // If both folders have a file with the same name and SQL, the other folder is just a copy of `own`.
         let is_no_copy = common
             .iter()
             .all(|it| sql_of(own, it) != sql_of(&other, it));
@@ -124,7 +124,7 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
             continue;
         }
         let fits = match are_others_seeds {
-            // The schema comes before any seed.
+            // Seed data needs a schema, so the table's first row cannot come from a folder of seeds.
             true => applied.first() != recorded.first(),
             false => applied
                 .iter()
@@ -133,17 +133,18 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
         if !fits {
             continue;
         }
-        // Seeds that are numbered from 1 and recorded in order are expected to share our numbers. Otherwise the last seed may never
-        // have run, and its row may be the old name of one of our files.
-        let counts_alone = migrations
+        // If the seed files have their own numbering (from 1, applied in order), sharing a number with a migration is normal.
+        // Otherwise, the row that matches the last seed may really be the old name of a pending migration, so it is marked as in
+        // doubt.
+        let has_own_numbering = migrations
             .first()
             .is_some_and(|it| it.file.version[..] <= [1][..])
             && applied.is_sorted_by_key(|name| recorded.iter().position(|it| it == name));
         let in_doubt = applied.pop_if(|last| {
-            let old = FileName::of(last).filter(|_| !are_seeds && !counts_alone);
+            let old = FileName::of(last).filter(|_| !are_seeds && !has_own_numbering);
             let mut alike = pending
                 .iter()
-                .filter(|it| old.as_ref().is_some_and(|old| old.may_have_become(it)));
+                .filter(|it| old.as_ref().is_some_and(|old| old.may_be_renamed_to(it)));
             alike.any(|it| has_statement(own, &it.path, &CHANGE_ROWS))
         });
         found.in_doubt.extend(in_doubt.map(in_other));
@@ -153,7 +154,7 @@ pub fn records(own: &Folder, recorded: &[&str]) -> anyhow::Result<SharedNames> {
 }
 
 /// Returns the other folders below the parent of `own`, and below the current directory if `own` is there too, except archives.
-fn nearby(own: &Path) -> Vec<PathBuf> {
+fn nearby_folders(own: &Path) -> Vec<PathBuf> {
     let current = Path::new(".").canonicalize().ok();
     let roots = own.parent().map(Path::to_owned).into_iter();
     let mut found = Vec::from_iter(roots.chain(current.filter(|it| own.starts_with(it))));

@@ -1,10 +1,10 @@
 //! Parses other tools' directives in comments, such as `-- +goose Up`, and keeps only a migration's up section.
 
 use anyhow::{bail, ensure};
-use tidemark_convert::with_line_feeds;
+use tidemark_convert::convert_cr_to_lf;
 use tidemark_protocol::sql::{Token, TokenKind, comment_closer, first_token, is_complete, tokens};
 
-/// A heading of only these words announces SQL that undoes the migration. It may have those of `FILLERS` too.
+/// Words that mark a comment as the heading of a rollback section, if all its other words are in `FILLERS`.
 const UNDO: [&str; 6] = ["down", "downgrade", "reverse", "revert", "rollback", "undo"];
 const FILLERS: [&str; 21] = [
     "above",
@@ -29,7 +29,7 @@ const FILLERS: [&str; 21] = [
     "this",
     "to",
 ];
-/// Followed by a description, these words may describe the migration itself instead of how to undo it.
+/// With a description, as in `-- Revert: the old index`, these words may describe the migration and not its rollback.
 const AMBIGUOUS: [&str; 3] = ["downgrade", "reverse", "revert"];
 /// A heading with only such a description, as in `-- Down: none`, means that no down section follows.
 const NO_UNDO: [&str; 7] = [
@@ -57,7 +57,7 @@ enum Mark {
     PlainDown,
     /// `Down:` with more words.
     DescribedDown,
-    /// `Rollback` or the like, which no tool reads. What follows may still be meant to undo the migration.
+    /// A heading such as `-- Rollback`. It is no tool's directive, but the SQL below it may be meant as a rollback.
     Rollback,
     /// A statement ends here, with or without a semicolon.
     End,
@@ -78,14 +78,14 @@ struct Piece<'t> {
 pub struct Up {
     /// The SQL of the up section, with line numbers preserved.
     pub sql: String,
-    /// Whether SQL was left out below a `-- Down`. Unlike a tool's own mark, that may be an ordinary comment.
+    /// Whether SQL was skipped because of a plain `-- Down`, which might have been meant as an ordinary comment.
     pub leaves_out_unmarked: bool,
 }
 
 pub fn up(text: &str) -> anyhow::Result<Up> {
-    let text = with_line_feeds(text);
-    let pieces = pieces(&text);
-    let has_marks = pieces.iter().any(Piece::is_tools_mark);
+    let text = convert_cr_to_lf(text);
+    let pieces = split_at_comments(&text);
+    let has_marks = pieces.iter().any(Piece::is_tool_directive);
     let mut sql = String::with_capacity(text.len());
     let (mut is_up, mut has_begun, mut has_sql) = (true, false, false);
     let mut leaves_out_unmarked = false;
@@ -130,7 +130,7 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
             }
             Some(Mark::PlainDown | Mark::DescribedDown) if has_begun && has_sql => is_up = false,
             Some(Mark::DescribedDown | Mark::Rollback)
-                if !may_have_changed(&sql) || !is_complete(&format!("{sql};")) => {}
+                if !may_write(&sql) || !is_complete(&format!("{sql};")) => {}
             Some(Mark::DescribedDown | Mark::Rollback)
                 if is_note(piece, rest) && only_adds(&text) => {}
             Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
@@ -164,9 +164,12 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
 }
 
 /// Whether a file has the marks of a tool such as goose or dbmate.
-pub(crate) fn are_marked(text: &str) -> bool {
-    let text = with_line_feeds(text);
-    pieces(&text).iter().any(Piece::is_tools_mark) || dependencies(&text).next().is_some()
+pub(crate) fn has_directives(text: &str) -> bool {
+    let text = convert_cr_to_lf(text);
+    split_at_comments(&text)
+        .iter()
+        .any(Piece::is_tool_directive)
+        || dependencies(&text).next().is_some()
 }
 
 /// Returns the migrations that a file of yoyo says it depends on.
@@ -177,13 +180,15 @@ pub(crate) fn dependencies(text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether the SQL has a `${name}`, which Flyway replaces even in a string.
 pub(crate) fn has_placeholder(text: &str) -> bool {
-    let text = with_line_feeds(text);
-    let mut sql = pieces(&text).into_iter().filter(|piece| !piece.is_comment);
+    let text = convert_cr_to_lf(text);
+    let mut sql = split_at_comments(&text)
+        .into_iter()
+        .filter(|piece| !piece.is_comment);
     sql.any(|piece| piece.text.contains("${"))
 }
 
 /// Whether the SQL has a statement other than BEGIN and PRAGMA.
-fn may_have_changed(sql: &str) -> bool {
+fn may_write(sql: &str) -> bool {
     first_tokens(sql).any(|token| !token.is_any(&["begin", "pragma"]))
 }
 
@@ -193,7 +198,7 @@ pub(crate) fn first_tokens(sql: &str) -> impl Iterator<Item = Token<'_>> {
     tokens(sql).filter(move |token| std::mem::replace(&mut is_first, token.ends_statement))
 }
 
-/// Whether a heading has text after a colon, on its line or the next. It may then be a note on undoing a step by hand.
+/// Whether a heading such as `-- Rollback:` is followed by prose, and so may only explain how to undo a step by hand.
 fn is_note(heading: &Piece<'_>, rest: &[Piece<'_>]) -> bool {
     let comments = rest.iter().take_while(|it| !it.has_sql).map(|it| it.text);
     let description = heading.text.split_once(':').map(|(_, own)| own);
@@ -218,8 +223,8 @@ fn only_adds(sql: &str) -> bool {
         })
 }
 
-/// Whether statements follow a heading. Commented-out SQL ends the heading's section, except for `-- Down`, which some tools treat as
-/// a directive.
+/// Whether a rollback heading is followed by executable SQL. If commented-out SQL comes first, that is taken to be the whole rollback
+/// section. The exception is `-- Down`, after which some tools treat all SQL as the rollback.
 fn is_followed_by_sql(heading: Mark, rest: &[Piece<'_>]) -> bool {
     let may_end = heading != Mark::PlainDown;
     let decides = |piece: &&Piece<'_>| piece.has_sql || (may_end && has_statement(piece.text));
@@ -246,7 +251,7 @@ fn token(text: &str) -> Option<(TokenKind, usize)> {
     first_token(text.as_bytes())
 }
 
-fn pieces(text: &str) -> Vec<Piece<'_>> {
+fn split_at_comments(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let (mut start, mut at, mut has_sql, mut depth) = (0, 0, false, 0);
     let mut is_in_list = false;
@@ -282,7 +287,7 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 }
 
 impl Piece<'_> {
-    fn is_tools_mark(&self) -> bool {
+    fn is_tool_directive(&self) -> bool {
         matches!(self.mark, Some(Mark::Up | Mark::Down))
     }
 
@@ -293,7 +298,7 @@ impl Piece<'_> {
             && self.text.lines().any(looks_like_sql)
     }
 
-    /// Whether it is a comment with a CR before SQL or a mark. An editor shows a new line there, and SQLite sees none.
+    /// Whether this piece is a `--` comment in which SQL or a directive follows a CR. SQLite does not end a comment at CR.
     fn has_doubtful_line_end(&self) -> bool {
         let matters = |line: &str| {
             let line = line.trim_start();

@@ -1,4 +1,4 @@
-//! Reads what wrangler's configuration says about the migrations of a database.
+//! Reads a database's migration settings from the configuration file of wrangler, Cloudflare's CLI.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::dotenv;
 use crate::folder::Folder;
 
-/// wrangler looks for each of these files up to the root, before it looks for the next.
+/// wrangler's configuration files, in order of precedence. Each is searched for in all parent directories.
 const FILES: [&str; 3] = ["wrangler.json", "wrangler.jsonc", "wrangler.toml"];
 const FOLDER_DEFAULT: &str = "migrations";
 
@@ -108,7 +108,7 @@ impl Config {
         let own = &self.d1_databases;
         if let Some(name) = database {
             let is_named = |it: &&Binding| it.is_for(name);
-            // All environments use the same bindings, so only a database's own name can choose among them.
+            // Binding names repeat across environments, so match other environments only by database name or id.
             let mut of_environments = self.env.values().flat_map(|it| &it.d1_databases);
             let found = (own.iter().find(is_named))
                 .or_else(|| own.iter().find(|it| it.binding.as_deref() == database))
@@ -139,7 +139,7 @@ impl Binding {
         if named.is_some() && named != self.binding.as_deref() {
             return named;
         }
-        // The name comes first: the id may be Cloudflare's, or the one from before an undeletion.
+        // Prefer the name: the id may be from Cloudflare, or stale because undeleting a database changes its id.
         let own = self.database_name.as_ref().or(self.database_id.as_ref());
         own.map(String::as_str).or(named)
     }
@@ -148,11 +148,11 @@ impl Binding {
         [self.database_name.as_deref(), self.database_id.as_deref()].contains(&Some(database))
     }
 
-    /// Returns the environment's message suffix if the environment selected the database. Fails if it contradicts `named`.
+    /// Returns a suffix for messages, such as ` (environment staging)`, if the database belongs to the selected wrangler environment.
     ///
-    /// A database that the configuration lacks, such as a branch, may get an environment's migrations. It must be named
-    /// on the command line, because a variable is easily forgotten.
-    pub fn environment_of(
+    /// Fails if `named` belongs to another environment. A database that the configuration does not list, such as a branch, is
+    /// accepted from the command line, but not from `TIDEMARK_DATABASE`, which may have been left set by mistake.
+    pub fn check_environment(
         &self,
         named: Option<&str>,
         is_from_variable: bool,
@@ -252,7 +252,7 @@ mod tests {
             ("", Some("shop"), true, Some("")),
         ] {
             let found = binding(Some(&path), Some(environment), &[], named).unwrap();
-            let words = found.environment_of(named, is_from_variable).ok();
+            let words = found.check_environment(named, is_from_variable).ok();
             assert_eq!(words, wanted, "{named:?}, {is_from_variable}");
         }
     }

@@ -19,7 +19,7 @@ use tidemark_protocol::{
 use tokio::time::timeout;
 
 use crate::incoming::check_size;
-use crate::moves::{Leader, Moves, POLL_EVERY, Stage, not_leading};
+use crate::moves::{Leader, Moves, POLL_INTERVAL, Stage, not_leading};
 
 const CANCELLED: &str = "the move was cancelled";
 
@@ -34,7 +34,7 @@ impl Moves {
         self.act_once(uuid, action, None, deadline).await
     }
 
-    /// Like [`Self::act`], and keeps the answer for a retry. A second try under the same request id fails.
+    /// Like [`Self::act`], but stores the outcome under the request id for retries. Fails if that id is already stored.
     pub fn act_once(
         self: &Arc<Self>,
         uuid: DatabaseId,
@@ -75,7 +75,7 @@ impl Leader {
         let catalogue = self.voter.catalogue();
         let entry = catalogue.and_then(|it| it.find(&uuid.to_string()).cloned());
         let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
-        let row = self.newest(&entry).await?;
+        let row = self.newest_attempt(&entry).await?;
         match action {
             MoveAction::Start(to) => {
                 let leaving = row.filter(|row| row.state == RowState::Leaving);
@@ -86,7 +86,7 @@ impl Leader {
         }
     }
 
-    /// Cancels the database's move if it is undecided. `row` is its newest move attempt.
+    /// Cancels the database's move if it has not been handed over or aborted yet. `row` is its newest move attempt.
     async fn cancel(
         &self,
         entry: &CatalogueEntry,
@@ -137,7 +137,7 @@ impl Leader {
     }
 
     /// Returns a database's newest move attempt. Fails if the database has left, so that the request goes to its new owner.
-    async fn newest(&self, entry: &CatalogueEntry) -> Result<Option<MoveRow>, Failure> {
+    async fn newest_attempt(&self, entry: &CatalogueEntry) -> Result<Option<MoveRow>, Failure> {
         let row = moves::newest_of_copy(&*self.voter, entry.id).await?;
         if row.as_ref().is_some_and(|row| row.state == RowState::Given) {
             self.refresh().await?;
@@ -155,7 +155,7 @@ impl Leader {
         deadline: Deadline,
     ) -> Result<MoveStatus, Failure> {
         let cells = self.cells()?;
-        let will_do = |cell: CellId| match to.cell {
+        let is_destination = |cell: CellId| match to.cell {
             Some(wanted) => cell == wanted,
             None => cells
                 .all
@@ -164,9 +164,9 @@ impl Leader {
         };
         let (row, is_new) = match leaving {
             Some(row) => (row, false),
-            None if will_do(cells.own) => {
+            None if is_destination(cells.own) => {
                 return self
-                    .start_nothing(entry, request, done(self.status(entry, None).await?))
+                    .record_noop_start(entry, request, done(self.status(entry, None).await?))
                     .await;
             }
             None => {
@@ -182,7 +182,7 @@ impl Leader {
                 (row, is_new)
             }
         };
-        if !will_do(row.cell) {
+        if !is_destination(row.cell) {
             let text = format!(
                 "database '{}' is on its way to cell {}: wait for that move, or cancel it",
                 entry.name, row.cell
@@ -190,13 +190,13 @@ impl Leader {
             return Err(Failure::bad_request(text));
         }
         // The attempt is durable already. Wait briefly, only so that the status can include the target's response.
-        let wait = POLL_EVERY.min(deadline.remaining() / 2);
-        let answered = timeout(wait, self.first_answer(row.target)).await;
+        let wait = POLL_INTERVAL.min(deadline.remaining() / 2);
+        let answered = timeout(wait, self.wait_for_offer_reply(row.target)).await;
         let status = self
             .status(entry, answered.ok().flatten().or(Some(row)))
             .await?;
         if !is_new {
-            return self.start_nothing(entry, request, status).await;
+            return self.record_noop_start(entry, request, status).await;
         }
         if let Some(request) = request {
             let outcome = Outcome::MoveStarted(status.clone());
@@ -208,8 +208,8 @@ impl Leader {
         Ok(status)
     }
 
-    /// Stores the answer to a start request that needs no new attempt, so that its retry cannot undo a later move.
-    async fn start_nothing(
+    /// Handles a start request that needs no new move. Its response is still stored, so that a late retry starts none either.
+    async fn record_noop_start(
         &self,
         entry: &CatalogueEntry,
         request: Option<RequestId>,
@@ -260,16 +260,16 @@ impl Leader {
         }
         self.entry(entry.id)
             .ok_or_else(|| Failure::no_database(entry.uuid))?;
-        let other = self.newest(entry).await?;
+        let other = self.newest_attempt(entry).await?;
         let other = other.filter(|row| row.state == RowState::Leaving);
         other.map(|row| (row, false)).ok_or_else(|| {
             let text = format!("{LEAVING_MAX} databases wait to leave this cell, which is the most: try again later");
-            Failure::overloaded(text).retry_after(POLL_EVERY)
+            Failure::overloaded(text).retry_after(POLL_INTERVAL)
         })
     }
 
     /// Returns the row once the target has answered the offer, or has failed to.
-    async fn first_answer(&self, attempt: LocalId) -> Option<MoveRow> {
+    async fn wait_for_offer_reply(&self, attempt: LocalId) -> Option<MoveRow> {
         let mut changes = self.progress.subscribe();
         loop {
             let progress = self.progress_of(attempt);

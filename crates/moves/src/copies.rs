@@ -17,15 +17,16 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
 
     fn directory(&self, database: LocalId) -> DiskPath;
 
-    /// Returns the request table. It has the requests of every state that readers have seen.
+    /// Returns the request table, which deduplicates retries. It covers every write that is visible to readers.
     async fn requests(&self, database: LocalId) -> Result<TableSnapshot, Failure>;
 
     /// Waits until all earlier writes are committed, and keeps later ones waiting.
     async fn hold(&self, term: Term, database: LocalId) -> Result<HeldDatabase, Failure>;
 
-    /// Commits a record. It changes nothing unless its base is the committed position. After `FailureKind::Unavailable` it is
-    /// certainly not committed. `FailureKind::TooLarge` means that the voters lack disk space. A move's last round cannot be
-    /// cancelled, so it may use the space reserved for writes to existing databases.
+    /// Commits a transaction with the moved pages. It has no effect unless it builds on the database's committed position.
+    ///
+    /// `FailureKind::Unavailable` means that it is certainly not committed, and `FailureKind::TooLarge` that the voters lack disk
+    /// space. With `is_last`, the move can no longer be cancelled, so it may use the disk space reserved for existing databases.
     async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure>;
 
     /// Writes the catalogue while all members are known to lie in the jurisdiction. Fails with

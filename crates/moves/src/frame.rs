@@ -13,9 +13,9 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 10;
 
 /// The interval of keep-alive frames while a leader prepares a response.
-pub(crate) const ALIVE_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The read timeout. After it the other cell may have a new leader, so the request is retried.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The body of a response, as a stream of chunks of any size.
 pub(crate) type Body = BoxStream<'static, Result<Bytes, Failure>>;
@@ -108,7 +108,7 @@ impl Frames {
                 Some((Kind::Alive, _)) => {}
                 Some(frame) => return Ok(frame),
                 None => {
-                    let piece = timeout(SILENCE_MAX, self.body.next()).await;
+                    let piece = timeout(READ_TIMEOUT, self.body.next()).await;
                     let piece = piece
                         .ok()
                         .flatten()
@@ -122,6 +122,6 @@ impl Frames {
     /// Waits for the end of the body, so that its connection can be reused.
     pub(crate) async fn end(mut self) {
         // Ignore a timeout: the connection is then closed instead of reused.
-        let _ = timeout(ALIVE_EVERY, self.body.next()).await;
+        let _ = timeout(KEEP_ALIVE_INTERVAL, self.body.next()).await;
     }
 }

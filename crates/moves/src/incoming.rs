@@ -1,4 +1,4 @@
-//! Collects the pages of one round at the target, and makes the record that leads to the source's position.
+//! At a move's target cell: collects the pages of one round of copying into a transaction that catches the copy up.
 
 use bytes::Bytes;
 use tidemark_consensus::EncodedTable;
@@ -14,13 +14,13 @@ use tidemark_replication::stream::SourceMessage;
 use crate::copies::unreadable;
 use crate::frame::malformed;
 
-/// The most pages that a database can have and still move. Its first round is one record.
+/// The most pages that a database can have and still move, because the initial copy is a single transaction.
 pub(crate) const PAGES_MAX: usize = RECORD_BYTES_MAX / (4 + PAGE_SIZE);
 
 /// The pages received since the last commit. They are kept when a response breaks off, so the next one can resume. All mutating
 /// methods block.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct ReceivedPages {
     database: LocalId,
     directory: DiskPath,
     /// The committed state of the copy.
@@ -32,10 +32,10 @@ pub(crate) struct Incoming {
     image: Option<(Position, u32)>,
 }
 
-impl Incoming {
+impl ReceivedPages {
     pub(crate) fn new(copy: &Database, directory: DiskPath) -> Result<Self, Failure> {
         let mut snapshot = copy.snapshot().map_err(unreadable)?;
-        // A record needs a page, even if only the position has advanced.
+        // Always include page 1: a transaction needs at least one page, even if only the position has advanced.
         let (mut pages, mut first) = (TransactionBuilder::new(), [0; PAGE_SIZE]);
         snapshot.page(PageNo(1), &mut first).map_err(unreadable)?;
         pages.push(PageNo(1), &first);
@@ -84,9 +84,9 @@ impl Incoming {
         Ok(())
     }
 
-    /// Returns the record, or `None` if the copy is at the image's position already.
+    /// Builds the transaction from the received pages. Returns `None` if the copy is already at the source's position.
     ///
-    /// It checks what every voter checks after the commit. A record that failed there would damage all their copies.
+    /// It verifies the checksum first, because committing wrong pages would corrupt the copy on every voter.
     pub(crate) fn finish(
         self,
         requests: &Bytes,

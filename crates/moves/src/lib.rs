@@ -1,25 +1,25 @@
-//! Moves a database to another cell while it is in use.
+//! Moves a database from one cell (the *source*) to another (the *target*) while it is in use.
 //!
-//! The database gets a new local id in the *target* cell. Its name, UUID, positions and bookmarks stay. One row in the
-//! catalogue of the *source* decides each attempt, once ([`tidemark_catalogue::moves`]).
+//! The database keeps its name, UUID, positions and bookmarks, and gets a new local id. Both cells track the move in a catalogue row
+//! ([`tidemark_catalogue::moves`]). The source's row decides the outcome.
 //!
-//! 1. The source commits the attempt as *leaving*, and offers it until the target has committed a hidden, empty copy.
-//! 2. The target asks for *more*, with the hashes of its pages. It commits the pages that differ and their requests as one
-//!    record, which leads to the source's position. These rounds repeat while they get shorter.
-//! 3. The target asks to *finish*. The source holds the writer, once all earlier writes are committed.
-//! 4. The source commits *given* and hides its row. No cell owns the database now.
-//! 5. The source reads its catalogue, lets the waiting writes fail over to the target, and sends the last pages.
-//! 6. The target commits them, and then the name. It is the owner now.
-//! 7. The target says *done*, and the source deletes its copy.
+//! 1. The source marks the move as `leaving`, and sends an offer. The target creates a hidden, empty copy.
+//! 2. The target sends its page hashes, and receives the differing pages with the ids of recent writes. It commits them as one
+//!    transaction. It repeats this as long as the rounds keep shrinking.
+//! 3. The target requests the handover. The source pauses new writes, and waits for earlier ones to commit.
+//! 4. The source marks the move as `given`, and hides its copy. No cell owns the database now.
+//! 5. The source redirects the paused writes to the target, and sends the last pages.
+//! 6. The target commits them, and makes its copy visible. It is the owner now.
+//! 7. The target reports `done`, and the source deletes its copy.
 //!
-//! | event | what follows |
+//! | fault | handling |
 //! |---|---|
-//! | a message is lost | its sender asks again |
-//! | a question comes late or twice | it names its attempt, whose row changes only from the state that the question expects |
-//! | a record is committed late or twice | its base is no longer the copy's position, so it changes nothing |
-//! | either leader is replaced | the next one continues from the rows. What was in memory only saved work |
-//! | the outcome of step 4 is unknown | the writer stays held and the step repeats, until the term ends |
-//! | the move is cancelled, or the database deleted | the source commits *refused*. Only that answer makes the target delete its copy |
+//! | a message is lost | the sender retries |
+//! | a request is delayed or repeated | it changes its move's row only if that is in the expected state |
+//! | a transaction commits late or twice | it no longer builds on the copy's position, so it has no effect |
+//! | either leader is replaced | the new leader resumes from the row |
+//! | the outcome of step 4 is unknown | writes stay paused and the step is retried, until the term ends |
+//! | the move is cancelled, or the database deleted | the source marks it as `refused`. Only then does the target delete its copy |
 
 mod control;
 mod copies;

@@ -20,7 +20,7 @@ use tidemark_protocol::{CellId, Failure};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::frame::{self, ALIVE_EVERY, Body, Frames, Kind, SILENCE_MAX, malformed};
+use crate::frame::{self, Body, Frames, KEEP_ALIVE_INTERVAL, Kind, READ_TIMEOUT, malformed};
 use crate::incoming::PAGES_MAX;
 use crate::message::{MoveReply, MoveRequest, RequestKind, from_frame, to_frame};
 use crate::moves::{Leader, Moves, unavailable};
@@ -32,7 +32,7 @@ const BYTES_PER_MS_MIN: u64 = 100;
 /// The most frames of a response that are buffered.
 const FRAMES_MAX: usize = 4;
 /// The timeout for sending a frame to a cell that has stopped reading.
-const SEND_WAIT: Duration = Duration::from_secs(60);
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The transport for requests to other cells.
 #[async_trait]
@@ -43,7 +43,7 @@ pub(crate) trait Link: Debug + Send + Sync {
 #[async_trait]
 impl Link for Directory {
     async fn ask(&self, cell: CellId, question: Bytes) -> Result<Body, Failure> {
-        let deadline = time_for(question.len());
+        let deadline = send_deadline(question.len());
         let answer = self
             .send(cell, Method::POST, PATH, question, deadline)
             .await?;
@@ -53,8 +53,8 @@ impl Link for Directory {
     }
 }
 
-fn time_for(bytes: usize) -> Deadline {
-    Deadline::after(SILENCE_MAX + Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN))
+fn send_deadline(bytes: usize) -> Deadline {
+    Deadline::after(READ_TIMEOUT + Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN))
 }
 
 /// The sink for the frames of a response.
@@ -62,7 +62,7 @@ pub(crate) struct Output(pub(crate) mpsc::Sender<Bytes>);
 
 impl Output {
     pub(crate) async fn send(&self, frame: Bytes) -> Result<(), Failure> {
-        let sent = self.0.send_timeout(frame, SEND_WAIT).await;
+        let sent = self.0.send_timeout(frame, SEND_TIMEOUT).await;
         sent.map_err(|_| unavailable("the other cell does not take the answer"))
     }
 
@@ -86,7 +86,7 @@ impl Moves {
 
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
         let body = axum::body::to_bytes(request.into_body(), REQUEST_BYTES_MAX);
-        let body = time_for(REQUEST_BYTES_MAX).timeout(body).await;
+        let body = send_deadline(REQUEST_BYTES_MAX).timeout(body).await;
         let question = MoveRequest::decode(&body.map_err(malformed)?.map_err(malformed)?)?;
         Ok(match self.answer(question).await {
             Some(body) => axum::body::Body::from_stream(body).into_response(),
@@ -114,7 +114,7 @@ impl Moves {
             }
         });
         let frames = stream::unfold(receiver, |mut receiver| async move {
-            let next = timeout(ALIVE_EVERY, receiver.recv()).await;
+            let next = timeout(KEEP_ALIVE_INTERVAL, receiver.recv()).await;
             let frame = next.unwrap_or_else(|_| Some(frame::encode(Kind::Alive, &[])))?;
             Some((Ok(frame), receiver))
         });
@@ -150,7 +150,7 @@ impl Leader {
         let (attempt, hashes) = (question.attempt, question.hashes);
         let answer = match question.ask {
             RequestKind::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
-            RequestKind::State => self.verdict(attempt).await?,
+            RequestKind::State => self.read_outcome(attempt).await?,
             RequestKind::Pages { base, wish } => {
                 return self.on_pages(attempt, base, hashes, wish, output).await;
             }

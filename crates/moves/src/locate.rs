@@ -11,9 +11,9 @@ use tokio::time::sleep_until;
 
 use crate::moves::{Moves, Progress, Stage, unavailable};
 
-/// How long a client's request waits at the target for the source's decision. A request that the source redirected arrives at about
-/// the same time as the decision. Others must soon go to the source, which may await their open transaction.
-const DECISION_WAIT: Duration = Duration::from_millis(40);
+/// How long a client's request waits at a move's target for the handover, before it is sent to the source. That covers requests that
+/// the source has just redirected. It must be short: the handover may be waiting for this client's open transaction.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(40);
 
 impl Moves {
     /// Returns this cell if it serves the database, or else the other cell of its last move. If the database was handed over to this
@@ -29,7 +29,7 @@ impl Moves {
             };
             let (mut catalogue, mut progress) =
                 (self.voter.catalogue_position(), self.progress.subscribe());
-            let decision = Deadline::after(DECISION_WAIT.min(deadline.remaining() / 2));
+            let decision = Deadline::after(HANDOVER_TIMEOUT.min(deadline.remaining() / 2));
             let is_here = || {
                 self.voter
                     .catalogue()

@@ -26,7 +26,7 @@ pub struct MoveRequest {
 pub(crate) enum RequestKind {
     /// The source offers a database. All other requests come from the target.
     Offer { from: CellId, entry: CatalogueEntry },
-    /// Is the attempt decided?
+    /// Queries whether the source has handed the database over or aborted the move.
     State,
     /// Requests the pages that differ from the target's copy, which is committed at `base`.
     Pages { base: Position, wish: NextStep },

@@ -23,14 +23,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::copies::MovableCopies;
 use crate::link::Link;
 use crate::metrics::Metrics;
-use crate::target::Arrival;
+use crate::target::IncomingMove;
 
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How often a waiting cell polls the other cell for the state of a move.
-pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
-const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const EXPIRE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// One voter's part in the moves from and to its cell.
 #[derive(Debug)]
@@ -77,10 +77,10 @@ impl Moves {
         regions: Regions,
         registry: &mut Registry,
     ) -> Arc<Self> {
-        Self::over(directory, voter, copies, environment, regions, registry)
+        Self::with_link(directory, voter, copies, environment, regions, registry)
     }
 
-    pub(crate) fn over(
+    pub(crate) fn with_link(
         link: Arc<dyn Link>,
         voter: Arc<dyn Voter>,
         copies: Arc<dyn MovableCopies>,
@@ -151,7 +151,7 @@ impl Moves {
             .unwrap_or_default()
     }
 
-    pub(crate) fn note(&self, attempt: LocalId, change: impl FnOnce(&mut Progress)) {
+    pub(crate) fn update_progress(&self, attempt: LocalId, change: impl FnOnce(&mut Progress)) {
         self.progress
             .send_if_modified(|all| all.get_mut(&attempt).map(change).is_some());
     }
@@ -206,7 +206,7 @@ impl Leader {
                 }
             };
             if expires {
-                expiry = Instant::now() + EXPIRE_EVERY;
+                expiry = Instant::now() + EXPIRE_INTERVAL;
             }
             for row in rows.iter().filter(|row| row.state != RowState::Given) {
                 if !self.progress.borrow().contains_key(&row.target) {
@@ -254,14 +254,14 @@ impl Leader {
 
     /// Runs the next step for the state of an attempt's row, until no step is left.
     async fn drive(&self, attempt: LocalId) {
-        let (mut arrival, mut backoff) = (Arrival::new(self), new_backoff());
+        let (mut arrival, mut backoff) = (IncomingMove::new(self), new_backoff());
         loop {
             let stepped = match self.row(attempt).await {
                 Ok(Some(row)) if row.state == RowState::Leaving => self.offer(&row).await,
                 Ok(Some(row)) if row.state == RowState::Copying => arrival.step(&row).await,
                 Ok(Some(row)) if row.state == RowState::Open => {
                     // Release the permit, so that the next move need not wait for this move's source.
-                    arrival = Arrival::new(self);
+                    arrival = IncomingMove::new(self);
                     self.send_done(&row).await
                 }
                 Ok(_) => break,
@@ -274,7 +274,7 @@ impl Leader {
             if self.progress_of(attempt).problem.is_none() {
                 tracing::warn!(%attempt, %error, "a move makes no progress");
             }
-            self.note(attempt, |progress| {
+            self.update_progress(attempt, |progress| {
                 progress.problem = Some(error.message);
                 if progress.stage == Stage::Finishing {
                     progress.stage = Stage::Copying;
@@ -300,7 +300,9 @@ impl Leader {
 
     /// Fails unless this node still leads. Success shows that no other leader has changed what this node read earlier.
     pub(crate) async fn confirm(&self) -> Result<(), Failure> {
-        let leads = self.voter.confirm(self.term, Deadline::after(CONFIRM_WAIT));
+        let leads = self
+            .voter
+            .confirm(self.term, Deadline::after(CONFIRM_TIMEOUT));
         leads.await.then_some(()).ok_or_else(not_leading)
     }
 }

@@ -1,15 +1,12 @@
-//! The history of a database across moves and undeletions.
+//! Looks up past states of a database whose history is split by moves and undeletions.
 //!
-//! History does not move with its database. A [`Stay`] is the part that one cell recorded under one local id. The owning cell follows
-//! the stays backwards until it finds the one that has a moment, and then asks that cell.
+//! When a database moves, its history remains in the old cell. A [`Stay`] is the period that the database spent in one cell under one
+//! local id; a move or a deletion ends it. A lookup walks back through the stays, and then queries the matching stay's cell.
 //!
-//! - A move hands over at one position. The target answers for that state and all later ones. Its earlier states are intermediate
-//!   rounds of copying, have the wrong times, and are never used.
-//! - A stay that has ended never changes. So a request may be lost, repeated, or answered by a deposed leader.
-//! - Pages from another cell must give the checksum of the position. A time is resolved only from recorded transactions: a
-//!   history that has expired, or ends before the handover, gives an error.
-//!
-//! In a cluster of one cell, only undeletions end a stay.
+//! - A move's target serves the history from the handover position on. Its earlier states are copying steps, and are never used.
+//! - The history of a finished stay is immutable, so even a deposed leader may serve it.
+//! - Pages from another cell are verified against the position's checksum.
+//! - A lookup by time fails if the history has expired or ends before the handover.
 
 mod deleted;
 mod lineage;
@@ -35,7 +32,7 @@ use tidemark_protocol::{
 
 pub use self::lineage::{Lineage, Next};
 pub use self::remote::routes;
-use self::remote::{PAST_PATH, PastRequest, StateElsewhere};
+use self::remote::{PAST_PATH, PastRequest, RemotePastState};
 pub use self::stays::{Arrival, End, Stay};
 use self::stays::{Predecessor, Records};
 
@@ -83,10 +80,10 @@ pub trait CellHistory: Send + Sync + 'static {
     /// Returns the state with this epoch and sequence number.
     async fn position_of(&self, stay: &Stay, short: ShortBookmark) -> Result<Position, Failure>;
 
-    /// Whether the transactions that led to `end` went through `state`. `None` means that the history cannot tell.
+    /// Whether `state` is an ancestor of `end`. `None` if the history lacks the data to decide.
     async fn went_through(&self, stay: &Stay, state: Position, end: Position) -> Option<bool>;
 
-    /// Lists the transactions from the stay's arrival up to `until`, newest first. It ignores the moment in `query`.
+    /// Lists the transactions from the database's arrival in this cell up to `until`, newest first. Ignores the time in `query`.
     async fn transactions(
         &self,
         stay: &Stay,
@@ -129,7 +126,7 @@ pub struct Search<'h> {
     own: CellId,
     deadline: Deadline,
     /// The timeout of a cheap request to another cell.
-    lookup_wait: std::time::Duration,
+    lookup_timeout: std::time::Duration,
     records: Records,
 }
 
@@ -140,7 +137,7 @@ impl<'h> Search<'h> {
             history,
             own: cells.map_or(CellId::HOME, |cells| cells.own),
             deadline,
-            lookup_wait: remote::LOOKUP_WAIT,
+            lookup_timeout: remote::LOOKUP_TIMEOUT,
             records: Records::default(),
         }
     }
@@ -158,7 +155,7 @@ impl<'h> Search<'h> {
             let question = PastRequest::Newest(database);
             let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
             let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
-            answer.map_err(|failure| remote::unless_too_old(cell, failure))
+            answer.map_err(|failure| remote::explain_unsupported(cell, failure))
         })
     }
 
@@ -172,7 +169,7 @@ impl<'h> Search<'h> {
             let mut stay = self.present(entry).await?;
             let mut last = stay.clone();
             while self.is_before(time_ms, &stay).await? {
-                stay = match self.before(&stay).await? {
+                stay = match self.predecessor(&stay).await? {
                     Predecessor::Stay(earlier) => earlier,
                     Predecessor::Lost(failure) => return Err(failure),
                     Predecessor::Nothing => {
@@ -192,7 +189,7 @@ impl<'h> Search<'h> {
                 Some(only) => only,
                 None => self.position_at(&stay, time_ms).await?,
             };
-            self.locate(last, stay.within(position)).await
+            self.locate(last, stay.clamp_to_arrival(position)).await
         })
     }
 
@@ -231,7 +228,7 @@ impl<'h> Search<'h> {
                 Ok(position) => return self.locate(stay, position).await,
                 Err(error) => error,
             };
-            while let Predecessor::Stay(earlier) = self.before(&stay).await? {
+            while let Predecessor::Stay(earlier) = self.predecessor(&stay).await? {
                 if let Ok(position) = bookmark.verify(key, earlier.uuid) {
                     return self.locate(earlier, position).await;
                 }
@@ -241,7 +238,7 @@ impl<'h> Search<'h> {
         })
     }
 
-    /// Finds the state of a short bookmark. Former UUIDs are not searched, because each counted its transactions from 1.
+    /// Finds the state of a short bookmark (epoch and sequence number). Stops at an undeletion, which restarts the numbering.
     pub fn at_short<'a>(
         &'a mut self,
         entry: &'a CatalogueEntry,
@@ -285,8 +282,8 @@ impl<'h> Search<'h> {
         })
     }
 
-    /// Lists the transactions that led to a state, newest first. The list leaves out what no cell keeps any more, and follows no move
-    /// from before `horizon_ms`. It fails if a cell is unreachable. This search must have found `until`.
+    /// Lists the transactions that led to `until`, newest first. `until` must come from this search. The list omits expired history,
+    /// and stops at a move older than `horizon_ms`. Fails if a cell is unreachable.
     pub fn transactions<'a>(
         &'a mut self,
         entry: &'a CatalogueEntry,
@@ -321,7 +318,7 @@ impl<'h> Search<'h> {
                 if query.limit == 0 || stay.arrival.is_some_and(|it| it.at_ms < horizon_ms) {
                     break;
                 }
-                match self.before(&stay).await? {
+                match self.predecessor(&stay).await? {
                     Predecessor::Stay(earlier) => (until, stay) = (earlier.last(), earlier),
                     Predecessor::Lost(_) | Predecessor::Nothing => break,
                 }
@@ -336,7 +333,7 @@ impl<'h> Search<'h> {
             return Ok(None);
         }
         self.check_not_removed(&state.stay)?;
-        Ok(Some(Box::new(StateElsewhere::new(self, state.clone()))))
+        Ok(Some(Box::new(RemotePastState::new(self, state.clone()))))
     }
 
     /// Finds the cell whose history has a position, following the database's moves backwards from `last`.
@@ -347,7 +344,7 @@ impl<'h> Search<'h> {
 
     async fn stay_with(&mut self, mut stay: Stay, state: ShortBookmark) -> Result<Stay, Failure> {
         while stay.first().is_some_and(|first| state < first.into()) {
-            stay = match self.before(&stay).await? {
+            stay = match self.predecessor(&stay).await? {
                 Predecessor::Stay(earlier) => earlier,
                 Predecessor::Lost(failure) => return Err(failure),
                 Predecessor::Nothing => {

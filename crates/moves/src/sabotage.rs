@@ -10,20 +10,20 @@ pub(crate) fn releases_in_doubt() -> bool {
     false
 }
 
-/// The source answers *given* while it still serves reads.
+/// The source reports the handover to the target while it still serves reads.
 pub(crate) fn answers_early() -> bool {
     fail_point!("sabotage::move_early", |_| true);
     false
 }
 
 /// The target ignores the response to its final request, and deletes its copy.
-pub(crate) fn drops_unrefused() -> bool {
+pub(crate) fn drops_copy_early() -> bool {
     fail_point!("sabotage::move_drop", |_| true);
     false
 }
 
 /// The source does not send the request table.
-pub(crate) fn leaves_requests() -> bool {
+pub(crate) fn omits_requests() -> bool {
     fail_point!("sabotage::move_requests", |_| true);
     false
 }

@@ -20,13 +20,13 @@ use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
 use crate::message::{MoveReply, NextStep, RequestKind};
-use crate::moves::{Leader, POLL_EVERY, Stage, new_backoff, not_leading, unavailable};
+use crate::moves::{Leader, POLL_INTERVAL, Stage, new_backoff, not_leading, unavailable};
 use crate::sabotage;
 
 /// The most bytes of pages and requests that the target may lack at the handover. Writers wait until it has them.
-pub(crate) const LAST_BYTES_MAX: usize = 8 << 20;
+pub(crate) const LAST_ROUND_BYTES_MAX: usize = 8 << 20;
 /// The timeout for pausing the database's writer. It is longer than an open transaction may block other writes.
-const WRITER_WAIT: Duration = Duration::from_secs(60);
+const PAUSE_WRITES_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Leader {
     /// Offers the database to the target (step 1). Repeated while the move is undecided, to poll the target's problems.
@@ -43,7 +43,7 @@ impl Leader {
             .send_control(row, RequestKind::Offer { from, entry })
             .await?
         {
-            MoveReply::Accepted { problem } => self.note(row.target, |progress| {
+            MoveReply::Accepted { problem } => self.update_progress(row.target, |progress| {
                 progress.stage = progress.stage.max(Stage::Accepted);
                 progress.problem = problem;
             }),
@@ -55,11 +55,11 @@ impl Leader {
                 return Err(other.into_failure());
             }
         }
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         Ok(())
     }
 
-    /// Refuses a move, so that the database stays here, unless the attempt is decided already.
+    /// Aborts a move, so that this cell keeps the database. Does nothing if it is already handed over or aborted.
     pub(crate) async fn refuse(&self, attempt: LocalId, reason: &str) -> Result<(), Failure> {
         self.write_refusal(moves::refuse(attempt, reason, self.now_ms()))
             .await
@@ -73,7 +73,7 @@ impl Leader {
     }
 
     /// Returns the committed state of a move attempt, as a response for the target.
-    pub(crate) async fn verdict(&self, attempt: LocalId) -> Result<MoveReply, Failure> {
+    pub(crate) async fn read_outcome(&self, attempt: LocalId) -> Result<MoveReply, Failure> {
         let row = self.row(attempt).await?;
         // Confirm the leadership: a newer leader may have an attempt that this node lacks.
         self.confirm().await?;
@@ -81,7 +81,7 @@ impl Leader {
             Some(row) if row.state == RowState::Leaving => Ok(MoveReply::Undecided),
             Some(row) if row.state == RowState::Given => {
                 if self.entry(row.source).is_some_and(|it| it.is_visible()) {
-                    // Refresh first: while the catalogue in memory shows the database, this node answers strong reads and freshness probes.
+                    // Refresh before reporting the handover: this node serves the database as long as its in-memory catalogue lists it.
                     self.refresh().await?;
                 }
                 self.metadata(&row).await.map(MoveReply::Given)
@@ -132,21 +132,21 @@ impl Leader {
         output: &Output,
     ) -> Result<(), Failure> {
         let Some(row) = self.row(attempt).await? else {
-            return output.answer(&self.verdict(attempt).await?).await;
+            return output.answer(&self.read_outcome(attempt).await?).await;
         };
         let mut held = None;
         if row.state == RowState::Leaving {
             if let NextStep::Cancel { reason } = &wish {
                 self.refuse(attempt, reason).await?;
-            } else if let Some(reason) = self.obstacle(&row, base).await? {
+            } else if let Some(reason) = self.reason_to_abort(&row, base).await? {
                 self.refuse(attempt, &reason).await?;
             } else if wish == NextStep::Finish {
-                held = self.finish(&row, base, &theirs, output).await?;
+                held = self.hand_over(&row, base, &theirs, output).await?;
             }
         }
-        let verdict = self.verdict(attempt).await?;
+        let verdict = self.read_outcome(attempt).await?;
         output.answer(&verdict).await?;
-        // Release the writes only after responding. The target would send back a write that came long before the response.
+        // Release the paused writes only now. They are redirected to the target, which would send them back until it has the response.
         drop(held);
         if matches!(verdict, MoveReply::Refused { .. }) {
             return Ok(());
@@ -156,7 +156,11 @@ impl Leader {
     }
 
     /// Returns why an undecided attempt cannot succeed.
-    async fn obstacle(&self, row: &MoveRow, base: Position) -> Result<Option<String>, Failure> {
+    async fn reason_to_abort(
+        &self,
+        row: &MoveRow,
+        base: Position,
+    ) -> Result<Option<String>, Failure> {
         let (Some(entry), cell) = (self.entry(row.source), row.cell) else {
             return Ok(Some(steps::DELETED.to_owned()));
         };
@@ -180,7 +184,7 @@ impl Leader {
     }
 
     /// Pauses writes, commits the handover and returns the guard (steps 3 and 4). Returns `None` if the target lacks too much.
-    async fn finish(
+    async fn hand_over(
         &self,
         row: &MoveRow,
         base: Position,
@@ -191,7 +195,7 @@ impl Leader {
         let held = tokio::select! {
             biased;
             // Give up if the target disconnects: a handover now would leave the database without an owner for a while.
-            _ = timeout(WRITER_WAIT, output.0.closed()) => return Err(busy()),
+            _ = timeout(PAUSE_WRITES_TIMEOUT, output.0.closed()) => return Err(busy()),
             held = self.copies.hold(self.term, row.source) => held?,
         };
         let same = held
@@ -206,21 +210,21 @@ impl Leader {
             .await?
             .bytes_between(base, held.position)
             .map_err(unreadable_requests)?;
-        if (held.hashes.len() - same) * PAGE_SIZE + requests > LAST_BYTES_MAX {
+        if (held.hashes.len() - same) * PAGE_SIZE + requests > LAST_ROUND_BYTES_MAX {
             return Ok(None);
         }
         if held.hashes.len() > PAGES_MAX {
-            // The target cancels when it sees the size.
+            // The database is too large to move. The target cancels the move when it receives the page count.
             return Ok(None);
         }
         if sabotage::answers_early() || sabotage::releases_in_doubt() {
             return self
-                .finish_wrongly(row, held, base, theirs, output)
+                .sabotaged_handover(row, held, base, theirs, output)
                 .await
                 .map(|()| None);
         }
         let since = Instant::now();
-        let decided = self.decide(row, &held).await;
+        let decided = self.commit_handover(row, &held).await;
         self.metrics
             .hold_seconds
             .observe(since.elapsed().as_secs_f64());
@@ -228,7 +232,7 @@ impl Leader {
     }
 
     /// Commits the handover (step 4). Returns only when the outcome is known, and the catalogue in memory has it.
-    async fn decide(&self, row: &MoveRow, held: &HeldDatabase) -> Result<(), Failure> {
+    async fn commit_handover(&self, row: &MoveRow, held: &HeldDatabase) -> Result<(), Failure> {
         let (mut backoff, mut may_be_proposed) = (new_backoff(), false);
         held.hold.set_in_doubt(true);
         fail_point!("moves::before_give");
@@ -251,7 +255,7 @@ impl Leader {
     }
 
     /// For [`sabotage`]: sends the last pages, and continues to serve for a while.
-    async fn finish_wrongly(
+    async fn sabotaged_handover(
         &self,
         row: &MoveRow,
         held: HeldDatabase,
@@ -265,12 +269,12 @@ impl Leader {
         self.send_pages(row, base, theirs.to_vec(), true, output)
             .await?;
         let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         self.write(steps::give(row, held.position, self.now_ms()))
             .await
     }
 
-    /// Sends the pages of the newest state that the target lacks, and then the requests that led there.
+    /// Sends the pages that differ from the target's copy, and then the request ids and responses of the writes since `base`.
     async fn send_pages(
         &self,
         row: &MoveRow,
@@ -279,7 +283,7 @@ impl Leader {
         is_last: bool,
         output: &Output,
     ) -> Result<(), Failure> {
-        self.note(row.target, |progress| {
+        self.update_progress(row.target, |progress| {
             progress.stage = Stage::Copying;
             progress.bytes = (theirs.len() * PAGE_SIZE) as u64;
         });
@@ -295,13 +299,16 @@ impl Leader {
                     position.get_or_init(|| *at);
                 } else if let SourceMessage::Pages { pages, .. } = message {
                     self.metrics.sent_bytes.inc_by(pages.bytes() as u64);
-                    self.note(row.target, |progress| {
+                    self.update_progress(row.target, |progress| {
                         progress.bytes += pages.bytes() as u64
                     });
                 }
             }
             let has_ended = matches!(messages.last(), Some(SourceMessage::ImageEnd { .. }));
-            if !has_ended && !is_last && self.verdict(row.target).await? != MoveReply::Undecided {
+            if !has_ended
+                && !is_last
+                && self.read_outcome(row.target).await? != MoveReply::Undecided
+            {
                 return Err(unavailable("the move was decided meanwhile"));
             }
             Ok(())
@@ -318,9 +325,9 @@ impl Leader {
         {
             assert_eq!(next, given, "a database was written after it was given");
         }
-        // The table is read after the image, so it has every request of the image.
+        // Read the request table after the pages, so that it covers every write that they contain.
         let table = self.copies.requests(row.source).await?;
-        let from = if sabotage::leaves_requests() {
+        let from = if sabotage::omits_requests() {
             next
         } else {
             base

@@ -18,17 +18,17 @@ use tidemark_protocol::{
 use tokio::time::sleep;
 
 use crate::frame::{Frames, Kind};
-use crate::incoming::Incoming;
+use crate::incoming::ReceivedPages;
 use crate::message::{MoveReply, MoveRequest, NextStep, RequestKind, from_frame};
-use crate::moves::{Leader, POLL_EVERY, Stage, new_backoff, unavailable};
+use crate::moves::{Leader, POLL_INTERVAL, Stage, new_backoff, unavailable};
 use crate::sabotage;
 
 /// After a copy round of at most this size, request the handover: more rounds would not shorten the pause of writes.
-const SHORT_BYTES_MAX: usize = 128 << 10;
+const SMALL_ROUND_BYTES: usize = 128 << 10;
 /// How often the source may decline the handover because too much is left to copy, before the move is cancelled.
-const FINISHES_MAX: u32 = 10;
+const HANDOVER_TRIES_MAX: u32 = 10;
 /// How long the commit of one copy round is retried, before the move is cancelled.
-pub(crate) const LOG_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Leader {
     /// Accepts or refuses the source's offer of a database (step 1).
@@ -79,9 +79,9 @@ impl Leader {
         }
     }
 
-    /// Commits one round's pages. Retries while the log is unavailable, so that they need not be downloaded again.
+    /// Commits one round's pages. Retries while the Raft log is unavailable, so that they need not be downloaded again.
     async fn commit(&self, record: Transaction, is_last: bool) -> Result<(), Failure> {
-        let (deadline, mut backoff) = (Deadline::after(LOG_WAIT), new_backoff());
+        let (deadline, mut backoff) = (Deadline::after(COMMIT_TIMEOUT), new_backoff());
         loop {
             let refusal = match self.copies.commit(self.term, record.clone(), is_last).await {
                 Err(failure) if failure.kind == FailureKind::Unavailable => failure,
@@ -93,7 +93,7 @@ impl Leader {
             if deadline.has_passed() {
                 return Err(Failure::too_large(text));
             }
-            self.note(record.header().database, |progress| {
+            self.update_progress(record.header().database, |progress| {
                 progress.problem = Some(text)
             });
             sleep(backoff.pause()).await;
@@ -113,7 +113,7 @@ impl Leader {
         if let Some(range) = metadata.generations {
             statements.extend(range.record(&row.name, self.catalogue_position()?));
         }
-        // Use the attempt as the request id, so that a retry cannot reset the generations issued since the first try.
+        // Use the move's id as the request id, so that this runs once. A second run would reset embedded replicas' generations.
         let request = Some(RequestId::from_bytes(row.target.to_bytes()));
         fail_point!("moves::before_open");
         self.voter
@@ -158,18 +158,18 @@ impl Leader {
 }
 
 /// The target leader's in-memory state for one incoming move. A new leader starts with a fresh one.
-pub(crate) struct Arrival<'a> {
+pub(crate) struct IncomingMove<'a> {
     leader: &'a Leader,
     permit: Option<Permit>,
-    incoming: Option<Incoming>,
+    incoming: Option<ReceivedPages>,
     wish: NextStep,
     last_round_bytes: usize,
-    finishes: u32,
+    handover_tries: u32,
     /// The catalogue has the ids of the writes up to this state.
     recorded: Position,
 }
 
-impl<'a> Arrival<'a> {
+impl<'a> IncomingMove<'a> {
     pub(crate) fn new(leader: &'a Leader) -> Self {
         Self {
             leader,
@@ -177,7 +177,7 @@ impl<'a> Arrival<'a> {
             incoming: None,
             wish: NextStep::More,
             last_round_bytes: usize::MAX,
-            finishes: 0,
+            handover_tries: 0,
             recorded: genesis_position(),
         }
     }
@@ -187,7 +187,7 @@ impl<'a> Arrival<'a> {
         if self.permit.is_none() {
             self.wait_for_permit(row).await?;
         }
-        let Err(failure) = self.round(row).await else {
+        let Err(failure) = self.copy_round(row).await else {
             return Ok(());
         };
         // Release the permit: an unreachable source must not block the moves from other cells.
@@ -199,12 +199,12 @@ impl<'a> Arrival<'a> {
         Err(failure)
     }
 
-    /// Waits for a permit to copy. A decided move needs none, because after a handover writers are waiting.
+    /// Waits for a permit, which limits concurrent moves. Returns without one after an abort, or a handover, which blocks writes.
     async fn wait_for_permit(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let leader = self.leader;
         let decided = async {
             while leader.send_control(row, RequestKind::State).await? == MoveReply::Undecided {
-                sleep(POLL_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
@@ -218,24 +218,25 @@ impl<'a> Arrival<'a> {
     }
 
     /// Fetches and commits one round of pages. After the handover, also opens the database (steps 2, 3 and 6).
-    async fn round(&mut self, row: &MoveRow) -> Result<(), Failure> {
+    async fn copy_round(&mut self, row: &MoveRow) -> Result<(), Failure> {
         let (leader, attempt) = (self.leader, row.target);
         let question = self.next_request(row).await?;
         if self.wish == NextStep::Finish {
-            leader.note(attempt, |progress| {
+            leader.update_progress(attempt, |progress| {
                 progress.stage = progress.stage.max(Stage::Finishing)
             });
         }
         let (answer, frames) = leader.ask(&question).await?;
-        if self.wish == NextStep::Finish && sabotage::drops_unrefused() {
+        if self.wish == NextStep::Finish && sabotage::drops_copy_early() {
             return leader.drop_copy(row, "the source did not answer").await;
         }
         let (stage, given) = match answer {
             MoveReply::Undecided if self.permit.is_none() => return Ok(()),
             MoveReply::Undecided => {
-                // Go back to `More` now. If this response breaks off, its pages must not enlarge the last round, which blocks writers.
+                // The source declined the handover. Switch to `More` before reading the pages. Otherwise, after a broken connection,
+                // they would be committed in the final round, which blocks writes.
                 if self.wish == NextStep::Finish {
-                    (self.wish, self.finishes) = (NextStep::More, self.finishes + 1);
+                    (self.wish, self.handover_tries) = (NextStep::More, self.handover_tries + 1);
                 }
                 (Stage::Copying, None)
             }
@@ -246,9 +247,9 @@ impl<'a> Arrival<'a> {
                 return Err(other.into_failure());
             }
         };
-        leader.note(attempt, |progress| progress.stage = stage);
+        leader.update_progress(attempt, |progress| progress.stage = stage);
         let (at, bytes) = self.commit_pages(attempt, frames).await?;
-        leader.note(attempt, |progress| progress.problem = None);
+        leader.update_progress(attempt, |progress| progress.problem = None);
         let requests = MovedRequests {
             target: attempt,
             position: at,
@@ -271,7 +272,7 @@ impl<'a> Arrival<'a> {
 
     async fn next_request(&mut self, row: &MoveRow) -> Result<MoveRequest, Failure> {
         let incoming = self.take_incoming(row.target).await?;
-        let Incoming { base, hashes, .. } = self.incoming.insert(incoming);
+        let ReceivedPages { base, hashes, .. } = self.incoming.insert(incoming);
         Ok(MoveRequest {
             to: row.cell,
             attempt: row.target,
@@ -283,14 +284,14 @@ impl<'a> Arrival<'a> {
         })
     }
 
-    async fn take_incoming(&mut self, attempt: LocalId) -> Result<Incoming, Failure> {
+    async fn take_incoming(&mut self, attempt: LocalId) -> Result<ReceivedPages, Failure> {
         if let Some(incoming) = self.incoming.take() {
             return Ok(incoming);
         }
         let copies = &self.leader.copies;
         let (copy, directory) = (copies.open(attempt).await?, copies.directory(attempt));
         self.leader
-            .blocking(move || Incoming::new(&copy, directory))
+            .blocking(move || ReceivedPages::new(&copy, directory))
             .await?
     }
 
@@ -325,7 +326,7 @@ impl<'a> Arrival<'a> {
                 .await?;
             fail_point!("moves::after_pages");
         }
-        // An earlier record whose outcome was unknown may have come first.
+        // The commit has no effect if an earlier one with an unknown outcome was applied first, so verify the position.
         if leader.copies.open(attempt).await?.position() != Some(next) {
             return Err(unavailable(format!("the copy has not reached {next}")));
         }
@@ -334,12 +335,12 @@ impl<'a> Arrival<'a> {
 
     fn choose_next_step(&mut self, round_bytes: usize) {
         let before = std::mem::replace(&mut self.last_round_bytes, round_bytes);
-        self.wish = if self.finishes >= FINISHES_MAX {
+        self.wish = if self.handover_tries >= HANDOVER_TRIES_MAX {
             let reason = "the database changes faster than the target copies it: move it when it is less busy";
             NextStep::Cancel {
                 reason: reason.to_owned(),
             }
-        } else if round_bytes <= SHORT_BYTES_MAX || round_bytes > before - before / 4 {
+        } else if round_bytes <= SMALL_ROUND_BYTES || round_bytes > before - before / 4 {
             NextStep::Finish
         } else {
             NextStep::More

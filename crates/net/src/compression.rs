@@ -1,11 +1,10 @@
-//! Compression of the messages of one connection, with zstd (RFC 8878).
+//! Streaming zstd compression (RFC 8878) for the messages of one connection.
 //!
-//! All messages that one [`Packer`] packs are one zstd frame that never ends, flushed after each message: a message may refer back to
-//! what was packed before it, within [`WINDOW_LOG`]. So a page that is sent again after a row of it has changed costs little more
-//! than the row, and neither side looks up what the page was before.
+//! A [`Packer`] writes all messages into one zstd frame, flushing after each. A message can therefore refer to earlier ones within
+//! the window ([`WINDOW_LOG`]), so resending a page with one changed row costs little more than that row.
 //!
-//! The receiver's [`Unpacker`] must get every message once and in order. A missing, repeated or damaged message makes later
-//! ones unreadable or wrong. So the sender puts a checksum inside each message.
+//! The [`Unpacker`] must receive every message exactly once, intact and in order, or later ones decode wrongly. To detect that,
+//! callers put a checksum inside each message.
 
 use std::io;
 
@@ -14,8 +13,8 @@ use zstd::stream::raw::{CParameter, DParameter, Decoder, Encoder, InBuffer, Oper
 /// The zstd window size in bytes, as a power of two. It covers the pages of about a thousand recent transactions. Each side keeps
 /// this much in memory.
 const WINDOW_LOG: u32 = 22;
-/// The size of zstd's match table, as a power of two. The level's default evicts a page long before it leaves the window. A larger
-/// table costs more than it gains.
+/// The log2 size of zstd's hash table. With the default size, zstd misses matches with pages that are still in the window. An even
+/// larger table costs more than it gains.
 const HASH_LOG: u32 = 17;
 /// The fastest regular zstd level. Every level finds the repeated data.
 const LEVEL: i32 = 1;

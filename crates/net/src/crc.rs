@@ -1,4 +1,4 @@
-//! The CRC of a node's own requests. The other node's server checks it, and adds one to its answer.
+//! CRCs for HTTP between nodes: adds one to an outgoing request, and checks the one in the response.
 
 use axum::http::{HeaderMap, Response, request};
 use bytes::Bytes;

@@ -7,15 +7,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-/// The files are small, so they are polled. Change notifications miss changes on network disks, and when a whole directory is
-/// replaced.
+/// How often the files are reread. Change notifications would miss changes on network disks and replaced directories.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The content of each watched file, in the order of their paths.
 pub type Content = Vec<Vec<u8>>;
 
-/// Calls `on_change` whenever the content of the files changes, starting from `known`. New content must be seen twice, so that a
-/// writer has one interval to update all files.
+/// Polls the files, and calls `on_change` when their content differs from the last known, initially `known`. A change must be stable
+/// for two polls, so that a writer has time to update all the files.
 pub async fn follow(
     paths: &[&Path],
     mut known: Content,

@@ -1,9 +1,10 @@
-//! Networking between Tidemark's nodes: connections, an HTTP client, and compression.
+//! Networking between Tidemark's nodes.
 //!
-//! A node opens connections through a [`tidemark_host::Connector`] and accepts them from a [`Listen`], so that a simulation can
-//! replace the network. [`HttpClient`] sends requests on pooled connections. It connects directly to the URL's address, follows
-//! no redirect and does not interpret answers. [`TlsConnector`] and [`TlsListener`] encrypt connections. Nodes authenticate
-//! each other with the [`ClusterSecret`], which every [`PeerRequest`] carries. [`Packer`] and [`Unpacker`] compress the messages of a connection.
+//! - [`tidemark_host::Connector`] opens connections and [`Listen`] accepts them. A simulation replaces both.
+//! - [`TlsConnector`] and [`TlsListener`] implement them with TLS.
+//! - [`HttpClient`] sends requests on pooled connections, without proxies or redirects.
+//! - [`PeerRequest`] is a request to another node, authenticated by the [`ClusterSecret`].
+//! - [`Packer`] and [`Unpacker`] compress the messages of a connection.
 
 mod compression;
 mod crc;

@@ -25,7 +25,8 @@ pub fn require_certificate<S: Clone + Send + Sync + 'static>(routes: Router<S>) 
         let logged = Arc::clone(&logged);
         async move {
             let peer_info = request.extensions().get::<ConnectionInfo>();
-            let certified = peer_info.map_or(Err(PeerCertError::Plain), ConnectionInfo::certified);
+            let certified =
+                peer_info.map_or(Err(PeerCertError::Plain), ConnectionInfo::check_certificate);
             match certified {
                 Ok(()) => next.run(request).await,
                 Err(why) => {

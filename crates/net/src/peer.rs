@@ -18,9 +18,9 @@ use crate::crc::{check_crc, with_crc};
 use crate::{Answer, ClusterSecret, HttpClient, HttpError, HttpOptions};
 
 /// The connect timeout. It allows two round trips with TLS, plus a wide margin.
-const CONNECT_WAIT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The idle timeout of pooled connections. It is shorter than the server's.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends requests with the cluster secret to other nodes of the cell.
 #[derive(Clone, Debug)]
@@ -37,8 +37,8 @@ impl PeerClient {
         idle_count_max: usize,
     ) -> Self {
         let options = HttpOptions {
-            connect_wait: CONNECT_WAIT,
-            idle_max: IDLE_MAX,
+            connect_wait: CONNECT_TIMEOUT,
+            idle_max: IDLE_TIMEOUT,
             idle_count_max,
         };
         Self {

@@ -77,16 +77,17 @@ impl ClusterSecret {
         first.map(|first| (AUTHORIZATION, first.clone())).collect()
     }
 
-    /// Appends a space and a signature to `text`. Without a secret it can be forged, but then nodes are not authenticated either.
+    /// Appends a space and an HMAC to `text`. If no secret is configured, the HMAC key is empty and gives no protection.
     pub fn sign(&self, text: &str) -> String {
         let secrets = self.0.borrow();
-        signed(secrets.all().next(), text)
+        append_hmac(secrets.all().next(), text)
     }
 
     /// Returns the text that a node has [signed](Self::sign) with a secret of either kind.
     pub fn verify<'t>(&self, given: &'t str) -> Option<&'t str> {
         let (text, _) = given.rsplit_once(' ')?;
-        let is_by = |secret| bool::from(signed(secret, text).as_bytes().ct_eq(given.as_bytes()));
+        let is_by =
+            |secret| bool::from(append_hmac(secret, text).as_bytes().ct_eq(given.as_bytes()));
         let secrets = self.0.borrow();
         let is_signed = match secrets.all().next() {
             Some(_) => secrets.all().map(Some).any(is_by),
@@ -133,7 +134,7 @@ fn bearers<S: AsRef<str>>(
 }
 
 /// The signature is the first eight bytes of an HMAC-SHA-256, in hex.
-fn signed(secret: Option<&HeaderValue>, text: &str) -> String {
+fn append_hmac(secret: Option<&HeaderValue>, text: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.map_or(&[], HeaderValue::as_bytes));
     let tag = hmac::sign(&key, text.as_bytes());
     let first = tag.as_ref().first_chunk().expect("a tag has 32 bytes");
@@ -146,8 +147,8 @@ impl Secrets {
         self.cluster.iter().chain(&self.replica)
     }
 
-    /// Whether `headers` authorize a request to `route`. With no secret set, refuses `Origin`, so that web pages cannot act as nodes:
-    /// browsers send it on WebSockets and all requests that may write, and nodes never do.
+    /// Whether `headers` authorize a request to `route`. If no secret is configured, only requests with an `Origin` header are
+    /// rejected. That keeps web pages out: browsers send it with WebSockets and writes, and nodes never do.
     fn accepts(&self, route: OpenTo, headers: &HeaderMap) -> bool {
         if self.cluster.is_empty() && self.replica.is_empty() {
             return !headers.contains_key(ORIGIN);

@@ -3,10 +3,10 @@
 //! [`Certificate`] and [`Trust`] reload their files when those change. A change applies to new connections only.
 //! [`TlsListener`] accepts connections, and [`TlsConnector`] opens them.
 //!
-//! A listener may ask clients for certificates too. The handshake succeeds with any certificate or none, because only the
-//! routes between nodes need one. A refused client thus learns the cause over HTTP, which a TLS alert could not carry.
+//! A listener may ask clients for certificates too. The handshake succeeds with any certificate or none, because only the routes
+//! between nodes need one. Those routes reject a client with an HTTP error, which unlike a TLS alert can explain why.
 //!
-//! The cryptography is ring's, chosen here and not by the process.
+//! This module always uses the `ring` crypto provider, whatever the process's default is.
 
 mod accepted;
 mod certificate;

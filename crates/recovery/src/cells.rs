@@ -1,7 +1,7 @@
 //! Restricts a recovery's sources to one cell of the cluster.
 //!
-//! Voters, histories and backups belong to one cell. A replica has the catalogue of its upstream, or none, and may have database
-//! copies from any cell. Each such copy is stored with a *listing*: its catalogue entry and its cell.
+//! A voter's directory, a history or a backup has data of one cell (Raft group) only. A replica may have databases from several
+//! cells. They are told apart by the *listing* stored with each: the database's catalogue entry and its cell.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -48,7 +48,11 @@ pub(super) fn choose(
 }
 
 /// Excludes a replica's data that belongs to other cells from the recovery.
-pub(super) fn narrow(replica: &mut Source, cluster: ClusterId, cell: CellId) -> anyhow::Result<()> {
+pub(super) fn exclude_other_cells(
+    replica: &mut Source,
+    cluster: ClusterId,
+    cell: CellId,
+) -> anyhow::Result<()> {
     if replica
         .catalogue
         .as_ref()

@@ -1,7 +1,7 @@
-//! Determines up to which time a recovery can detect that its sources lack their newest writes.
+//! Detects that a recovery's sources have lost their newest writes, by comparing them with each database's recorded last position.
 //!
-//! A voter's log names the last position of every database. A history and a backup have a list of them ([`Ends`]), which is as
-//! old as their last write. Replicas, and the histories and backups of releases before 0.3.0, have neither.
+//! These positions come from a voter's Raft log, or from the list ([`Ends`]) in a history or backup. The loss of a write made after
+//! the list's last update cannot be detected. Replicas have no such list, nor do histories and backups from before 0.3.0.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,8 +32,8 @@ impl Source {
 }
 
 impl SourceSet<'_> {
-    /// Returns the report's caveat that lost writes may go undetected. `None` if a voter's log or the goal's time rules that out.
-    pub(crate) fn limit(&self, goal: Goal) -> Option<String> {
+    /// Returns the report's caveat that lost writes may go undetected. `None` if a Raft log or the target time rules that out.
+    pub(crate) fn detection_caveat(&self, goal: Goal) -> Option<String> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
         if current.clone().any(|it| it.log.is_some()) {
             return None;
@@ -56,8 +56,8 @@ impl SourceSet<'_> {
         ))
     }
 
-    /// Finds the recorded histories that the catalogue does not list, and whose last state no source has any more. Returns their
-    /// local ids, each with its label in the report. `listing` is the search that found `catalogue`.
+    /// Finds deleted or moved databases whose history is missing or ends early. Returns their local ids and report labels. `listing`
+    /// is the search result that produced `catalogue`.
     pub(super) fn lost_histories(
         &self,
         listing: &SearchResult<'_>,
@@ -84,7 +84,7 @@ impl SourceSet<'_> {
                 }
             };
             let found = self.state(local, None, Goal::Newest, None)?;
-            // Check the histories themselves: a log may have the state too, but the new cell inherits only the histories.
+            // Check the histories themselves: a Raft log may have the state too, but the new cell inherits only the histories.
             let histories = || found.evidence.histories.iter();
             let kept = histories().filter_map(|(_, it)| it.newest).max();
             let recorded = histories().filter_map(|(it, _)| it.ends.positions.get(&local));

@@ -33,7 +33,7 @@ pub enum Goal {
     Exactly(ShortBookmark),
 }
 
-/// The merged logs of the voters of one cell.
+/// The merged Raft logs of the voters of one cell.
 #[derive(Debug)]
 pub(super) struct Logs<'s> {
     pub(super) name: String,
@@ -41,7 +41,7 @@ pub(super) struct Logs<'s> {
     pub(super) replay: Replay,
 }
 
-/// The entries of one database in the merged logs.
+/// The entries of one database in the merged Raft logs.
 #[derive(Debug)]
 pub(super) struct DatabaseLogs<'s> {
     pub(super) logs: &'s Logs<'s>,
@@ -57,12 +57,12 @@ pub(super) struct Evidence<'s> {
     pub(super) histories: Vec<(&'s Source, Salvage)>,
     pub(super) logs: Vec<DatabaseLogs<'s>>,
     /// The newest write of the sources that [`Evidence::retain`] has dropped.
-    pub(super) left_behind: Option<Mention<'s>>,
+    pub(super) left_behind: Option<SeenPosition<'s>>,
 }
 
-/// The newest position that occurs in a source's database files, history or log.
+/// The newest position that occurs in a source's database files, history or Raft log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mention<'s> {
+pub(super) struct SeenPosition<'s> {
     pub(super) age: EpochSeq,
     pub(super) source: &'s Source,
     /// The name of the source or log, as shown to the operator.
@@ -99,7 +99,7 @@ impl<'s> Evidence<'s> {
 
     /// Keeps only the evidence of these sources.
     pub(super) fn retain(&mut self, keep: impl Fn(&Source) -> bool) {
-        let dropped = self.mentions().into_iter();
+        let dropped = self.seen_positions().into_iter();
         let dropped = dropped.filter(|it| !keep(it.source) && it.age.1 != Seq::ZERO);
         self.left_behind = dropped.max_by_key(|mention| mention.age);
         self.files.retain(|(source, _)| keep(source));
@@ -107,8 +107,8 @@ impl<'s> Evidence<'s> {
         self.logs.retain(|part| keep(part.logs.voters[0]));
     }
 
-    /// Drops the end of a log where files or histories show that other transactions were committed in its place. The voter was
-    /// deposed, and the logs of its successors are lost.
+    /// Drops uncommitted Raft log entries that a later leader overwrote. That leader's log is lost, so they are detected by database
+    /// files or histories that have different transactions at the same positions.
     pub(super) fn drop_replaced_tails(&mut self) {
         for index in 0..self.logs.len() {
             let all = self.logs[index].transactions;
@@ -159,8 +159,8 @@ impl<'s> Evidence<'s> {
         first.into_values().collect()
     }
 
-    pub(super) fn mentions(&self) -> Vec<Mention<'s>> {
-        let own = |source: &'s Source, age| Mention {
+    pub(super) fn seen_positions(&self) -> Vec<SeenPosition<'s>> {
+        let own = |source: &'s Source, age| SeenPosition {
             age,
             source,
             name: &source.name,
@@ -176,18 +176,22 @@ impl<'s> Evidence<'s> {
         }
         for part in &self.logs {
             let (source, name) = (part.logs.voters[0], part.logs.name.as_str());
-            all.extend(part.newest().map(|age| Mention { age, source, name }));
+            all.extend(part.newest().map(|age| SeenPosition { age, source, name }));
         }
         all
     }
 
-    pub(super) fn newest(&self) -> Option<Mention<'s>> {
-        let mentions = self.mentions().into_iter();
+    pub(super) fn newest(&self) -> Option<SeenPosition<'s>> {
+        let mentions = self.seen_positions().into_iter();
         mentions.max_by_key(|mention| mention.age)
     }
 
     /// The newest position up to `limit` whose state has this checksum.
-    pub(super) fn identify(&self, checksum: StateChecksum, limit: EpochSeq) -> Option<Position> {
+    pub(super) fn find_by_checksum(
+        &self,
+        checksum: StateChecksum,
+        limit: EpochSeq,
+    ) -> Option<Position> {
         let fits = |position: &Position| position.checksum == checksum && age(*position) <= limit;
         let known = self.positions().chain([genesis_position()]).filter(fits);
         known.max_by_key(|position| age(*position)).or_else(|| {
@@ -209,7 +213,7 @@ impl<'s> Evidence<'s> {
         kept.chain(logged).min()
     }
 
-    /// The newest state that is known to be no later than this time, and whether the state after it is known to be later.
+    /// Returns the newest known state at `time_ms`, and whether that is certain because the next state is known to be later.
     pub(super) fn at_time(&self, time_ms: u64) -> (Position, bool) {
         let mut until = vec![genesis_position()];
         let mut followed_later = HashSet::new();
@@ -246,7 +250,10 @@ impl<'s> Evidence<'s> {
         }
         let newest = until.into_iter().max_by_key(|position| age(*position));
         let newest = newest.unwrap_or_else(genesis_position);
-        let is_restored = self.epochs().iter().any(|first| begins_with(first, newest));
+        let is_restored = self
+            .epochs()
+            .iter()
+            .any(|first| is_restored_from(first, newest));
         (newest, is_restored || followed_later.contains(&newest))
     }
 }
@@ -256,7 +263,7 @@ pub(super) fn timestamp(ms: u64) -> Option<jiff::Timestamp> {
 }
 
 /// Whether a restore began the epoch of `first` with the state at `position`.
-pub(super) fn begins_with(first: &Position, position: Position) -> bool {
+pub(super) fn is_restored_from(first: &Position, position: Position) -> bool {
     let is_same = first.seq == position.seq || position.seq == Seq::ZERO;
     first.epoch > position.epoch && first.checksum == position.checksum && is_same
 }

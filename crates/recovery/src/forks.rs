@@ -1,7 +1,7 @@
-//! Finds sources that hold different committed states at one position.
+//! Detects forks (split brain): sources that have different committed states at the same epoch and sequence number.
 //!
-//! That happens when a voter runs from an old snapshot of its disk, or when two cells got the same epoch. No state has the writes of
-//! both sides. A fork shows only where both sources still have a checksum for the same position.
+//! A fork arises when a voter runs from an old disk snapshot, or when two cells get the same epoch. The two sides cannot be merged.
+//! It is detected only if both sources still have a checksum for the same position.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -10,7 +10,7 @@ use tidemark_protocol::{LocalId, Position, Seq};
 use super::evidence::{EpochSeq, Evidence, Goal, Logs, age, text};
 use super::{SearchResult, Source, SourceSet};
 
-/// A transaction in the log of one voter.
+/// The positions before and after a transaction in one voter's Raft log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     base: Position,
@@ -18,7 +18,7 @@ pub(super) struct Link {
     is_committed: bool,
 }
 
-/// Lists the transactions in one source's log, by database. Merged logs cannot be used: they keep only one side of a fork.
+/// Lists the transactions in one source's Raft log, by database. Merged logs cannot be used: they keep only one side of a fork.
 pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<LocalId, Vec<Link>> {
     let mut links: HashMap<_, Vec<_>> = HashMap::new();
     for (database, all) in logs.iter().flat_map(|logs| &logs.replay.transactions) {
@@ -33,12 +33,12 @@ pub(super) fn links(logs: &[Logs<'_>]) -> HashMap<LocalId, Vec<Link>> {
 }
 
 /// The states that one source holds as committed.
-struct Side<'s> {
+struct ForkSide<'s> {
     source: &'s Source,
     states: BTreeMap<EpochSeq, Position>,
 }
 
-impl<'s> Side<'s> {
+impl<'s> ForkSide<'s> {
     fn of(source: &'s Source, evidence: &Evidence<'s>) -> Self {
         let is_own = |other: &Source| std::ptr::eq(other, source);
         let files = evidence.files.iter().filter(|(it, _)| is_own(it));
@@ -119,7 +119,10 @@ impl SourceSet<'_> {
         if matches!(found.goal, Goal::Exactly(_)) || self.sources.len() < 2 {
             return Vec::new();
         }
-        let sides = self.sources.iter().map(|source| Side::of(source, evidence));
+        let sides = self
+            .sources
+            .iter()
+            .map(|source| ForkSide::of(source, evidence));
         let sides: Vec<_> = sides.collect();
         let (mut forks, mut named) = (Vec::new(), BTreeSet::new());
         for (first, one) in sides.iter().enumerate() {

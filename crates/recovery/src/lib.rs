@@ -1,15 +1,15 @@
-//! Finds the newest state of every database in whatever is left of a cluster, or that of a past moment, and makes a cell or
-//! SQLite files of these. [`verify`] checks and repairs the files of a stopped node.
+//! Disaster recovery: rebuilds databases from a cluster's surviving files, at their newest state or at a past time. The result is a
+//! new cell (Raft group) or plain SQLite files. [`verify`] checks and repairs the files of a stopped node.
 //!
 //! 1. `source` opens the directories of voters and replicas, folders of histories, and backups. It only reads them.
-//! 2. `surviving_copies` tells clusters apart by their catalogues, and merges the logs of the voters. `cells` leaves out
-//!    what belongs to other cells.
-//! 3. For each database, `evidence` lists what the sources have: whole states, the transactions between states, and positions
-//!    that are only mentioned.
+//! 2. `surviving_copies` tells clusters apart by their catalogues, and merges the Raft logs of the voters. `cells` leaves out what
+//!    belongs to other cells.
+//! 3. For each database, `evidence` lists what the sources have: whole states, the transactions between states, and positions that
+//!    are known without their data.
 //! 4. `rebuild` begins at a whole state and applies transactions from any source. Each state must match the checksum in its position.
-//! 5. `losses` compares the result with the newest position that is mentioned, and judges damage that may hide a later one. `forks`
-//!    finds sources that contradict each other, and `uncatalogued` databases that the catalogue lacks. `ends` determines up to which
-//!    time missing writes can be detected.
+//! 5. `losses` compares the result with the newest known position, and reports corruption that may hide later writes. `forks` finds
+//!    sources that contradict each other, and `uncatalogued` databases that the catalogue lacks. `ends` determines up to which time
+//!    missing writes can be detected.
 //! 6. `new_cell` prints the result, and fills the data directory of a new node. Or `sqlite_files` writes single databases.
 
 mod cells;

@@ -1,8 +1,8 @@
 //! Reports the writes that a recovered state lacks, or may lack.
 //!
-//! A loss is certain if a source mentions a later position, even if only in its list of last positions ([ends](super::ends)). It is
-//! possible if damage hides how far a source went. Such damage is ignored only if another source must have all that the damaged one
-//! had:
+//! Writes are certainly lost if any source records a position after the recovered one (see [ends](super::ends)). Writes are possibly
+//! lost if a source is corrupt, so that its last position is unknown. That is reported unless another source must have the same
+//! writes ("log" means Raft log):
 //!
 //! | damage | covered by |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | a batch of a backup | a later batch with that database; or a log or intact backup with a transaction as new as the batch |
 //! | a log | the other logs, entry by entry |
 //!
-//! No source can show that a later write never existed. A source that is merely old gives an old state, and no loss is reported.
+//! If all sources are intact but stale, the missing writes cannot be detected, and no loss is reported.
 
 use std::convert::Infallible;
 
@@ -25,13 +25,15 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq, StateChecksum};
 
-use super::evidence::{DatabaseLogs, EpochSeq, Evidence, Goal, age, begins_with, text, timestamp};
+use super::evidence::{
+    DatabaseLogs, EpochSeq, Evidence, Goal, age, is_restored_from, text, timestamp,
+};
 use super::{SearchResult, Source, SourceSet};
 
 pub(crate) const DOUBTFUL_TIME: &str = "its state at that time cannot be told, because the leader's clock was wrong then, or this \
                                         machine's is now: give --at a bookmark, or leave it out for the newest state";
 
-const ANY_AGE: EpochSeq = (Epoch(u32::MAX), Seq(u64::MAX));
+const EPOCH_SEQ_MAX: EpochSeq = (Epoch(u32::MAX), Seq(u64::MAX));
 const FIRST_WRITE: Position = Position {
     epoch: Epoch::FIRST,
     seq: Seq(1),
@@ -53,7 +55,9 @@ pub(super) fn is_abandoned(
             return false;
         }
         // The first state of an epoch is a copy of an earlier state, so check that earlier state instead.
-        let earlier = evidence.positions().filter(|it| begins_with(&first, *it));
+        let earlier = evidence
+            .positions()
+            .filter(|it| is_restored_from(&first, *it));
         if let Some(earliest) = earlier.min_by_key(|it| age(*it)) {
             (position, at) = (Some(earliest), age(earliest));
         }
@@ -83,7 +87,7 @@ impl SearchResult<'_> {
     }
 
     /// Returns a hint with the earliest available time, if the requested time is before the sources' first write.
-    pub(crate) fn earliest(&self) -> Option<String> {
+    pub(crate) fn earliest_time_hint(&self) -> Option<String> {
         let Goal::Time(time_ms) = self.goal else {
             return None;
         };
@@ -99,7 +103,7 @@ impl SourceSet<'_> {
     /// Returns a message for each sign that the recovered state is older than the requested one.
     pub(crate) fn losses(&self, found: &SearchResult<'_>) -> Vec<String> {
         let certain = self.certain_loss(found);
-        let mut losses = Vec::from_iter(certain.or_else(|| self.cut_off_writes(found)));
+        let mut losses = Vec::from_iter(certain.or_else(|| self.describe_torn_writes(found)));
         losses.extend(self.forks(found));
         losses.extend(self.doubtful_time(found));
         if !found.is_certain {
@@ -183,7 +187,7 @@ impl SourceSet<'_> {
                 ),
             });
         }
-        let mentions = evidence.mentions();
+        let mentions = evidence.seen_positions();
         let is_mentioned = mentions.iter().any(|it| !self.is_earlier(it.source));
         if is_mentioned || self.is_known_empty(evidence.database) {
             return None;
@@ -195,7 +199,7 @@ impl SourceSet<'_> {
     }
 
     /// Returns a message about the writes lost in a torn block. They were committed, because a history records no others.
-    fn cut_off_writes(&self, found: &SearchResult<'_>) -> Option<String> {
+    fn describe_torn_writes(&self, found: &SearchResult<'_>) -> Option<String> {
         let proved = age(found.proved.position);
         let histories = found.evidence.histories.iter();
         let mut histories = histories.filter(|(it, _)| !found.is_certain && !self.is_earlier(it));
@@ -210,7 +214,7 @@ impl SourceSet<'_> {
         })
     }
 
-    /// Whether the database is provably empty: a source that would have all its writes lists it, and has none.
+    /// Whether the database is provably empty: a source with a Raft log or a complete history lists it, but has no write to it.
     pub(super) fn is_known_empty(&self, database: LocalId) -> bool {
         // A database is not empty if the catalogue records that a recovery kept its first write.
         let may_be_empty = |own: &Catalogue| {
@@ -256,7 +260,7 @@ impl SourceSet<'_> {
         }
         for (source, files) in &evidence.files {
             let newest = files.positions.last().copied().map(age);
-            let is_known = |checksum| evidence.identify(checksum, ANY_AGE).is_some();
+            let is_known = |checksum| evidence.find_by_checksum(checksum, EPOCH_SEQ_MAX).is_some();
             if files.may_be_ahead()
                 && !is_covered(source, newest)
                 && !files.checksum().is_ok_and(is_known)
@@ -304,7 +308,7 @@ impl SourceSet<'_> {
     }
 
     /// Returns a message about writes that a source still has, and that an earlier recovery discarded.
-    pub(super) fn abandoned(
+    pub(super) fn describe_abandoned(
         &self,
         found: &SearchResult<'_>,
         catalogue: &Catalogue,
@@ -314,7 +318,7 @@ impl SourceSet<'_> {
         if found.goal != Goal::Newest {
             return None;
         }
-        let mentions = evidence.mentions().into_iter();
+        let mentions = evidence.seen_positions().into_iter();
         let mentions =
             mentions.filter(|it| it.age.0 < epoch && is_abandoned(evidence, catalogue, it.age));
         let mentions = mentions.chain(evidence.left_behind);

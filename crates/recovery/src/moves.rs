@@ -1,4 +1,4 @@
-//! Finds the local id under which one cell has a state of a database that moved.
+//! A database gets a new local id whenever it moves between cells. This module finds the id that it had at a given time or state.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use tidemark_protocol::{DatabaseId, LocalId, Seq, ShortBookmark};
 
 use crate::{Goal, SourceSet};
 
-const READ_WAIT: Duration = Duration::from_secs(60);
+const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The moves into and out of a cell.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Moves {
         let select = |query| {
             let (mut found, control) = (
                 RowCollector::default(),
-                Control::until(Instant::now() + READ_WAIT),
+                Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT),
             );
             let read = opened.database.read(&[query], &control, &mut found);
             read.map(|_| found.rows)
@@ -57,7 +57,7 @@ impl Moves {
     }
 
     /// Returns the UUID of the last moved database with this name, if it was in another cell at `goal`.
-    pub(super) fn absent(&self, name: &str, goal: Goal) -> Option<DatabaseId> {
+    pub(super) fn find_moved_away(&self, name: &str, goal: Goal) -> Option<DatabaseId> {
         let uuid = self.rows.iter().rfind(|row| row.name == name)?.uuid;
         self.local(uuid, goal).is_err().then_some(uuid)
     }

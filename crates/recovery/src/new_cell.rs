@@ -1,8 +1,7 @@
-//! Reports on every database, and fills the data directory of a node that begins a cell with them.
+//! Recovers all databases into the data directory for the first node of a new cell, and prints a report on each.
 //!
-//! The directory is marked as unfinished first, and as complete last, after everything in it is synced. No node starts on it in
-//! between. If the recovery fails or is refused, the directory is emptied again. It has no node identity yet: the first start creates
-//! one.
+//! The directory is marked as unfinished until everything is synced, so no node can start from a partial recovery. On failure it is
+//! emptied. The node's identity is created at its first startup.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use tidemark_protocol::env::Clock;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 use tidemark_server::{encrypt_new_directory, unlock_folder};
 
-use super::evidence::{Evidence, Goal, age, begins_with};
+use super::evidence::{Evidence, Goal, age, is_restored_from};
 use super::moves::Moves;
 use super::options::Keys;
 use super::surviving_copies::install;
@@ -28,12 +27,12 @@ use super::{Options, Output, SearchResult, Source, SourceSet, Workspace, cells};
 
 /// A message lists at most this many databases.
 const NAMES_MAX: usize = 10;
-/// At most this many transactions from the log go into one history block.
+/// At most this many transactions from the Raft log go into one history block.
 const BLOCK_COUNT_MAX: usize = 1024;
 /// The size at which a history block ends.
 const BLOCK_BYTES: usize = 8 << 20;
 
-const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
+const PREDATES_CELLS_WARNING: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
      which must not run beside them";
 
 /// How to treat writes that a source has and that an earlier recovery discarded.
@@ -41,7 +40,7 @@ const BEFORE_CELLS: &str = "it is from before other cells joined. It makes a clu
 pub enum AbandonedWrites {
     /// Report the writes as lost. The operator named their source, and may expect them.
     IsLoss,
-    /// Only print a note. The backups of earlier cells stay in a store, so they are found without being named.
+    /// Only print a note. The operator did not choose the source: a store also holds the backups of earlier cells.
     IsNoted,
 }
 
@@ -117,9 +116,11 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
     if recovery.options.rehearsal {
         tidemark_primary::mark_rehearsal(data).with_context(in_data)?;
     }
-    let filled = recovery.open(data, &keys, |remains| fill(remains, recovery, data));
+    let filled = recovery.open(data, &keys, |remains| {
+        fill_data_directory(remains, recovery, data)
+    });
     let verdict = filled.inspect_err(|_| {
-        if let Err(error) = empty(data) {
+        if let Err(error) = clear_directory(data) {
             recovery.output.note(format_args!(
                 "note: cannot empty '{}' again: {error}",
                 data.display()
@@ -148,7 +149,7 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
 }
 
 /// Removes what a recovery has written. Folders go first, so that the file that marks it as unfinished outlasts them.
-fn empty(data: &DiskPath) -> std::io::Result<()> {
+fn clear_directory(data: &DiskPath) -> std::io::Result<()> {
     let paths = data.list()?;
     let (folders, files): (Vec<_>, _) = paths.into_iter().partition(|path| path.is_dir());
     folders.iter().try_for_each(DiskPath::remove_dir_all)?;
@@ -158,7 +159,7 @@ fn empty(data: &DiskPath) -> std::io::Result<()> {
 /// The folders that a recovery writes the verified states to.
 struct Target<'t> {
     data: &'t DiskPath,
-    /// A folder of histories for the transactions that were replayed from logs.
+    /// A folder of histories for the transactions that were replayed from Raft logs.
     replayed: DiskPath,
 }
 
@@ -169,7 +170,7 @@ impl Target<'_> {
 }
 
 /// Writes the recovered databases and their histories into `data`. Returns the summary from [`find_all`].
-fn fill(
+fn fill_data_directory(
     remains: &SourceSet<'_>,
     recovery: Recovery<'_>,
     data: &DiskPath,
@@ -198,14 +199,14 @@ fn fill(
     let mut histories = complete_histories(remains)?;
     histories.push(target.replayed);
     if recovery.goal != Goal::Newest {
-        histories.push(keep_abandoned(remains)?);
+        histories.push(archive_all_raft_logs(remains)?);
     }
     let left_out =
         tidemark_primary::inherit_history(data, &histories, &positions, SystemClock.unix_ms());
     for reason in left_out.context("carry the history over")? {
         workspace.note(format!("left out of the history: {reason}"));
     }
-    wait_past(epoch);
+    sleep_past_epoch(epoch);
     let ended = tidemark_primary::end_restore(data, positions, epoch);
     ended.with_context(|| format!("write to '{}'", data.display()))?;
     Ok(verdict)
@@ -221,9 +222,9 @@ fn find_all(
     let (options, goal) = (recovery.options, recovery.goal);
     let (listing, catalogue) = match remains.catalogue(goal)? {
         (found, Some(catalogue)) => (found, catalogue),
-        (found, None) => return Err(no_catalogue(remains, &found)?),
+        (found, None) => return Err(no_catalogue_error(remains, &found)?),
     };
-    // Skip databases that had no content yet. They never get it, and the first leader removes them from the catalogue.
+    // Skip databases whose creation had not finished. The new cell's first leader removes them from the catalogue.
     let listed = catalogue
         .finished()
         .chain(catalogue.hidden())
@@ -240,7 +241,10 @@ fn find_all(
         let found = find(remains, database, (&catalogue, &moves), goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
-        match (remains.abandoned(&found, &catalogue), recovery.abandoned) {
+        match (
+            remains.describe_abandoned(&found, &catalogue),
+            recovery.abandoned,
+        ) {
             (Some(text), AbandonedWrites::IsLoss) if database != LocalId::CATALOGUE => {
                 losses.push(text)
             }
@@ -249,7 +253,7 @@ fn find_all(
         }
         writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
         if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
-            losses.push(BEFORE_CELLS.to_owned());
+            losses.push(PREDATES_CELLS_WARNING.to_owned());
         }
         losses.retain(|_| is_needed);
         for loss in &losses {
@@ -266,7 +270,7 @@ fn find_all(
         if catalogue.get(database).is_some() {
             continue;
         }
-        match remains.unlisted(database, &listing, &catalogue)? {
+        match remains.check_unlisted(database, &listing, &catalogue)? {
             None if lost.iter().any(|(local, _)| *local == database) => {}
             None => drop(gone.insert(database)),
             Some(it) if it.is_of_earlier_cell && recovery.abandoned == AbandonedWrites::IsNoted => {
@@ -307,7 +311,7 @@ fn find_all(
             "PAST LOST: the history of {name} is missing or damaged. No present state depends on it"
         )?;
     }
-    let limit = remains.limit(goal);
+    let limit = remains.detection_caveat(goal);
     limit
         .iter()
         .try_for_each(|limit| writeln!(out, "{limit}"))?;
@@ -364,18 +368,18 @@ fn find<'s>(
     if found.proved.position.seq == Seq::ZERO {
         directory.remove_dir_all()?;
     } else {
-        requests(remains, &found, moves).save(&directory)?;
+        collect_request_ids(remains, &found, moves).save(&directory)?;
         let history = target.replayed.join(database.to_string());
-        keep_logged(&found.evidence, found.proved.position, &history)?;
+        archive_raft_log(&found.evidence, found.proved.position, &history)?;
     }
     Ok(found)
 }
 
-fn no_catalogue(
+fn no_catalogue_error(
     remains: &SourceSet<'_>,
     found: &SearchResult<'_>,
 ) -> anyhow::Result<anyhow::Error> {
-    if let Some(earliest) = found.earliest() {
+    if let Some(earliest) = found.earliest_time_hint() {
         bail!("there is no catalogue of that time: {earliest}");
     }
     let why = remains.certain_loss(found);
@@ -414,7 +418,11 @@ fn short_list(all: &[impl ToString]) -> String {
 }
 
 /// Collects the ids of the last requests that led to the state, so that a client's retry does not run twice.
-fn requests(remains: &SourceSet<'_>, found: &SearchResult<'_>, moves: &Moves) -> RestoredRequests {
+fn collect_request_ids(
+    remains: &SourceSet<'_>,
+    found: &SearchResult<'_>,
+    moves: &Moves,
+) -> RestoredRequests {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let mut requests = RestoredRequests::default();
     let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);
@@ -430,7 +438,7 @@ fn requests(remains: &SourceSet<'_>, found: &SearchResult<'_>, moves: &Moves) ->
             }
         }
     }
-    // Read every transaction of a database that moved here: the move's record has no request id, but carries a request table.
+    // For a moved database, also read transactions without a request id: the move's transaction carries earlier request ids.
     let has_arrived = moves.uuid_of(evidence.database) != evidence.database.uuid_if_first();
     let logged = (evidence.logged()).filter(|it| has_arrived || it.header.request.is_some());
     for transaction in logged.filter_map(|logged| logged.read().ok()) {
@@ -454,13 +462,13 @@ fn requests(remains: &SourceSet<'_>, found: &SearchResult<'_>, moves: &Moves) ->
     requests.retain(|at| {
         let later = epochs.iter().filter(|first| first.epoch > at.epoch);
         let mut later = later.filter(|first| state.reached(first));
-        state.reached(&at) && later.all(|first| at.seq < first.seq || begins_with(first, at))
+        state.reached(&at) && later.all(|first| at.seq < first.seq || is_restored_from(first, at))
     });
     requests
 }
 
-/// Returns a folder of histories with all transactions of the logs, so that a restore to an earlier time can be undone.
-fn keep_abandoned(remains: &SourceSet<'_>) -> anyhow::Result<DiskPath> {
+/// Saves all transactions of the Raft logs as histories, so that a restore to an earlier time can be undone. Returns the folder.
+fn archive_all_raft_logs(remains: &SourceSet<'_>) -> anyhow::Result<DiskPath> {
     let folder = remains.workspace.new_path();
     folder.create_dir().context("make a scratch folder")?;
     let logged = (remains.logs.iter()).flat_map(|it| it.replay.transactions.keys().copied());
@@ -468,14 +476,18 @@ fn keep_abandoned(remains: &SourceSet<'_>) -> anyhow::Result<DiskPath> {
         let evidence = remains.evidence(database, Goal::Newest)?;
         let ends = evidence.logged().map(|logged| logged.header.next);
         if let Some(end) = ends.max_by_key(|position| age(*position)) {
-            keep_logged(&evidence, end, &folder.join(database.to_string()))?;
+            archive_raft_log(&evidence, end, &folder.join(database.to_string()))?;
         }
     }
     Ok(folder)
 }
 
-/// Writes the transactions of the logs that lead to `end` as a history. The voters' own histories lack the last ones.
-fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> anyhow::Result<()> {
+/// Writes the Raft log's transactions up to `end` as a history, because the newest of them may not have been archived yet.
+fn archive_raft_log(
+    evidence: &Evidence<'_>,
+    end: Position,
+    directory: &DiskPath,
+) -> anyhow::Result<()> {
     let by_end: HashMap<_, _> = evidence.logged().map(|it| (it.header.next, it)).collect();
     let last = by_end.get(&end);
     let sequence = std::iter::successors(last, |logged| by_end.get(&logged.header.base));
@@ -492,7 +504,7 @@ fn keep_logged(evidence: &Evidence<'_>, end: Position, directory: &DiskPath) -> 
     };
     let mut history = Appender::begin(directory, start)?;
     let (mut block, mut bytes) = (Vec::new(), 0);
-    // A running voter may have purged its log meanwhile. In that case its history has the remaining transactions.
+    // A running voter may have purged its Raft log meanwhile. In that case its history has the remaining transactions.
     for transaction in sequence.iter().rev().map_while(|logged| logged.read().ok()) {
         let length = transaction.encoded().len();
         if bytes + length > BLOCK_BYTES || block.len() == BLOCK_COUNT_MAX {
@@ -535,7 +547,7 @@ fn complete_histories(remains: &SourceSet<'_>) -> anyhow::Result<Vec<DiskPath>> 
 
 /// An epoch is a Unix time in seconds. Waits until that second is over, so that the next recovery gets a later epoch. The wait is at
 /// most one second, even if the clock is further behind.
-fn wait_past(epoch: Epoch) {
+fn sleep_past_epoch(epoch: Epoch) {
     let over_ms = (u64::from(epoch.0) + 1) * 1000;
     let left_ms = over_ms.saturating_sub(SystemClock.unix_ms());
     #[allow(clippy::disallowed_methods)] // the time itself is the condition

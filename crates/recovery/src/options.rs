@@ -1,4 +1,4 @@
-//! Which sources a recovery uses, how it reaches them, and what it may give up.
+//! The options of a recovery: source selection, credentials, and whether data loss is accepted.
 
 use std::path::PathBuf;
 

@@ -1,11 +1,11 @@
 //! Rebuilds the newest state of a database that the sources can supply with a matching checksum.
 //!
-//! A rebuild begins at a whole state: the files of a node, an image, a branch's origin, or the empty database. It applies the
-//! next transactions from any history or log that has them, and compares the checksum after each step. If a block or an entry
-//! fails, another takes its place.
+//! A rebuild begins at a full set of pages: a node's database files, an image, the parent state of a branch, or the empty database.
+//! It applies the next transactions from any history or Raft log that has them, and compares the checksum after each step. Corrupt
+//! transactions are taken from another source instead.
 //!
-//! Files whose checksum matches no position are replayed from the first entry of their journal, as a voter does after a loss of
-//! power. They are accepted only once a later state matches its checksum.
+//! After a power loss, database files may match no known checksum. Transactions are then reapplied to them from the oldest position
+//! in their journal. The result is accepted only if its checksum matches.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -19,7 +19,7 @@ use tidemark_history::PAGES;
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum, with_causes};
 
-use super::evidence::{EpochSeq, Evidence, age, begins_with};
+use super::evidence::{EpochSeq, Evidence, age, is_restored_from};
 use super::{Source, Workspace};
 
 /// A rebuilt state whose pages matched the checksum in its position.
@@ -51,7 +51,7 @@ enum Start<'p> {
 
 /// Rebuilds and verifies the newest state up to `limit`, and writes it to `file` if one is given. The file is not synced. `origin` is
 /// the first state of a branch, in a database file.
-pub(super) fn prove(
+pub(super) fn rebuild_verified(
     evidence: &Evidence<'_>,
     origin: Option<(&DiskPath, &VerifiedState)>,
     limit: EpochSeq,
@@ -118,7 +118,7 @@ struct Rebuild<'p> {
     limit: EpochSeq,
     workspace: &'p Workspace,
     epochs: Vec<Position>,
-    /// The transactions of the logs by the position at which they begin, each with the name of its logs.
+    /// The Raft logs' transactions by starting position, each with the display name of its log.
     logged: HashMap<Position, (&'p str, &'p LoggedTransaction)>,
     /// The blocks that could not be read or gave a wrong checksum.
     failed: HashSet<*const SalvagedBlock>,
@@ -242,7 +242,7 @@ impl<'p> Rebuild<'p> {
                     draft.put(page, content);
                     Ok(())
                 });
-                let position = self.evidence.identify(draft.checksum, self.limit);
+                let position = self.evidence.find_by_checksum(draft.checksum, self.limit);
                 let mut journal = files.positions.iter();
                 if let Err(error) = read {
                     note(source, &format!("its files cannot be read: {error}"));
@@ -255,10 +255,10 @@ impl<'p> Rebuild<'p> {
         (age(position) <= self.limit).then_some((position, vec![source.name.as_str()]))
     }
 
-    /// The position at which a later epoch begins with this state.
+    /// If a recovery started a later epoch from the state `at`, returns that epoch's first position.
     fn next_epoch(&self, at: Position) -> Option<Position> {
         let mut epochs = self.epochs.iter();
-        epochs.rfind(|first| begins_with(first, at)).copied()
+        epochs.rfind(|first| is_restored_from(first, at)).copied()
     }
 
     /// Applies the next block or log entry. Returns its source, and the resulting position or an error message.

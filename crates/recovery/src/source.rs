@@ -1,7 +1,7 @@
 //! A source to recover from: the directory of a node, the folder of a history, or one backup.
 //!
-//! Files of a source are only ever opened for reading. A backup is fetched into the workspace: at first only the last segment of
-//! a database, which shows how far the backup goes.
+//! Files of a source are only ever opened for reading. A backup is downloaded lazily into a scratch folder, starting with each
+//! database's last segment, which has its newest position.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -45,7 +45,7 @@ pub(crate) struct Source {
     pub(super) catalogue: Option<Catalogue>,
     /// The position of `catalogue`.
     pub(super) catalogue_at: Option<Position>,
-    /// The transactions of each database in this source's log, in log order.
+    /// The transactions of each database in this source's Raft log, in log order.
     pub(super) links: HashMap<LocalId, Vec<Link>>,
     /// A replica's on-demand copies, each with its catalogue entry and a position of the catalogue that has this entry.
     pub(super) listings: HashMap<LocalId, (CatalogueEntry, Position)>,
@@ -130,7 +130,7 @@ impl Source {
             );
         }
         if BackupStore::is_url(given) {
-            return Self::backups(given, options, workspace);
+            return Self::open_backups(given, options, workspace);
         }
         if is_data_directory(given) {
             let mut sources = vec![Self::node(given)];
@@ -139,7 +139,7 @@ impl Source {
             return Ok(sources);
         }
         if !databases_in(given)?.is_empty() {
-            return Ok(vec![Self::history_folder(given)?]);
+            return Ok(vec![Self::open_history_folder(given)?]);
         }
         let is_source = |it: &&DiskPath| {
             is_data_directory(it) || history_is_whole(it).is_ok_and(|is_whole| is_whole)
@@ -151,7 +151,7 @@ impl Source {
             );
         }
         let url = format!("file://{}", given.canonicalize()?.display());
-        Self::backups(url.as_ref(), options, workspace)
+        Self::open_backups(url.as_ref(), options, workspace)
     }
 
     fn node(directory: &DiskPath) -> Self {
@@ -167,8 +167,8 @@ impl Source {
         }
     }
 
-    /// Opens a history folder. If it is inside a data directory, opens the whole voter, whose log has the most recent writes.
-    fn history_folder(folder: &DiskPath) -> anyhow::Result<Self> {
+    /// Opens a history folder. If it is inside a data directory, opens the whole voter, whose Raft log has the most recent writes.
+    fn open_history_folder(folder: &DiskPath) -> anyhow::Result<Self> {
         let paths = [
             folder.with_path(std::path::absolute(folder)?),
             folder.canonicalize()?,
@@ -185,13 +185,17 @@ impl Source {
         };
         let mut voter = Self::node(directory);
         if is_running(directory) {
-            // Ignore a running voter's database files: they would have positions newer than the log that was just read.
+            // Ignore a running voter's database files: they would have positions newer than the Raft log that was just read.
             voter.databases = None;
         }
         Ok(voter)
     }
 
-    fn backups(url: &Path, options: &Options, workspace: &Workspace) -> anyhow::Result<Vec<Self>> {
+    fn open_backups(
+        url: &Path,
+        options: &Options,
+        workspace: &Workspace,
+    ) -> anyhow::Result<Vec<Self>> {
         let jurisdictions = options.backup_jurisdiction.iter();
         let store = BackupStore::open(
             url,
@@ -324,7 +328,7 @@ impl Source {
         if let Some(Backup { fetch, fetched }) = &self.backup {
             if !fetched.borrow().contains_key(&database) {
                 let last = Handle::current().block_on(fetch.last_segment(database));
-                match last.with_context(|| self.fetching(database))? {
+                match last.with_context(|| self.fetch_error_context(database))? {
                     Some(path) => {
                         let mut fetched = fetched.borrow_mut();
                         fetched.insert(database, FetchProgress::LastSegment(path));
@@ -362,7 +366,7 @@ impl Source {
         if let Some(Backup { fetch, fetched }) = &self.backup {
             // Ignore the list of missing parts: they show up later as damage in the downloaded files.
             let all = Handle::current().block_on(fetch.database(database));
-            all.with_context(|| self.fetching(database))?;
+            all.with_context(|| self.fetch_error_context(database))?;
             fetched.borrow_mut().insert(database, FetchProgress::All);
             // Fetch the parent too, because a branch's history may link to it. An unreadable link shows up later as damage.
             if let Ok(Some(tidemark_archive::Link { origin, .. })) =
@@ -393,7 +397,7 @@ impl Source {
         Ok(())
     }
 
-    fn fetching(&self, database: LocalId) -> String {
+    fn fetch_error_context(&self, database: LocalId) -> String {
         format!("fetch database {database} from {}", self.name)
     }
 }

@@ -1,8 +1,7 @@
-//! Writes databases as of some moment as ordinary SQLite files.
+//! Recovers single databases as ordinary SQLite files, at their newest state or at a past one.
 //!
-//! It only reads files: the node that wrote them may be running, stopped, or lost except for its history. Names are resolved in the
-//! catalogue as of the requested time. The sources belong to one cell, and only have a database's states from while it was in that
-//! cell.
+//! The sources are only read, so their node may still be running. A name refers to the database that had it at the requested time. If
+//! a database has moved between cells, only the states from its time in the sources' cell are available.
 
 use anyhow::{Context as _, ensure};
 use tidemark_catalogue::Catalogue;
@@ -14,7 +13,7 @@ use crate::moves::Moves;
 use crate::options::Keys;
 use crate::{Goal, Recovery, SearchResult, SourceSet};
 
-/// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` takes the place of the goal.
+/// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` overrides `recovery.goal`.
 pub fn write_files(
     recovery: Recovery<'_>,
     data: &DiskPath,
@@ -54,14 +53,17 @@ fn write_each(
         ensure!(!path.exists(), "'{}' is there already", path.display());
         let (uuid, mut losses) = match resolve(name, remains, &names, catalogue) {
             Ok(resolved) => resolved,
-            Err(unknown) => (moves.absent(name, goal).ok_or(unknown)?, Vec::new()),
+            Err(unknown) => (
+                moves.find_moved_away(name, goal).ok_or(unknown)?,
+                Vec::new(),
+            ),
         };
         let draft = remains.workspace.new_path();
         let state =
             |uuid, goal| remains.state(moves.local(uuid, goal)?, catalogue, goal, Some(&draft));
         let found = match at {
             Some(Moment::Bookmark(bookmark)) => {
-                let uuid = owner(bookmark, uuid, catalogue, &moves)?;
+                let uuid = bookmark_uuid(bookmark, uuid, catalogue, &moves)?;
                 let wanted = bookmark.claimed();
                 let found = state(uuid, Goal::Exactly(wanted.into()))?;
                 // The bookmark of a branch that has no content yet stands for its first state.
@@ -85,7 +87,7 @@ fn write_each(
             Some(Moment::Time(_) | Moment::Ago(_)) | None => state(uuid, goal)?,
         };
         let own = remains.losses(&found);
-        // A wrong clock puts the catalogue and the database in doubt for the same reason, which is given once.
+        // Report a wrong clock only once, even if it affects both the catalogue and the database.
         if own.iter().any(|it| it == DOUBTFUL_TIME) {
             losses.retain(|it| !it.ends_with(DOUBTFUL_TIME));
         }
@@ -109,7 +111,7 @@ fn write_each(
         }
     }
     let is_exact = matches!(at, Some(Moment::Bookmark(_) | Moment::Short(_)));
-    if let Some(limit) = remains.limit(goal).filter(|_| !is_exact) {
+    if let Some(limit) = remains.detection_caveat(goal).filter(|_| !is_exact) {
         out.note(format_args!("note: {limit}"));
     }
     Ok(())
@@ -135,7 +137,7 @@ fn resolve(
         .or_else(|| remains.doubtful_time(names));
     let loss = loss.map(|loss| format!("the catalogue, which has the names: {loss}"));
     let database = catalogue.and_then(|catalogue| Some(catalogue.find(name)?.uuid));
-    let database = database.with_context(|| match (&loss, names.earliest()) {
+    let database = database.with_context(|| match (&loss, names.earliest_time_hint()) {
         (Some(loss), _) => format!("no database '{name}' is known ({loss}): name it by its UUID"),
         (None, Some(earliest)) => format!("there was no database '{name}' then: {earliest}"),
         (None, None) => format!("there was no database '{name}' then"),
@@ -144,7 +146,7 @@ fn resolve(
 }
 
 /// The UUID under which the state of a bookmark is kept: a former one, if the database was undeleted since.
-fn owner(
+fn bookmark_uuid(
     bookmark: Bookmark,
     database: DatabaseId,
     catalogue: Option<&Catalogue>,

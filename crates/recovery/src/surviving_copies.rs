@@ -1,8 +1,7 @@
-//! The sources of one cluster, and the search for a state among them.
+//! Selects the recovery sources that belong to one cluster, and searches them for a database's state.
 //!
-//! A cluster is identified by the key in its catalogue, and keeps it over restores. Each restore begins a new cell with a later
-//! epoch. The sources of the newest cell determine the newest state. Those of earlier cells only supply states and transactions that
-//! lead to it.
+//! A cluster is identified by a key in its catalogue. Each recovery keeps that key but starts a later epoch, so the sources may come
+//! from several epochs. Those of the newest epoch determine which state to recover. Older ones only supply data to rebuild it.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
@@ -21,7 +20,7 @@ use super::rebuild::{self, VerifiedState};
 use super::{Options, Source, Workspace, cells, forks, uncatalogued};
 
 /// The timeout for reading a catalogue.
-const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
+const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// An error lists at most this many database names, to help the operator identify a cluster.
 const NAMES_MAX: usize = 5;
 
@@ -85,7 +84,7 @@ impl<'s> SourceSet<'s> {
         let meant = cells::choose(&of_cluster, options.cell)?;
         if let Some((cluster, cell)) = meant {
             for replica in sources.iter_mut().filter(|it| it.is_replica()) {
-                cells::narrow(replica, cluster, cell)?;
+                cells::exclude_other_cells(replica, cluster, cell)?;
             }
         }
         let sources: &'s [Source] = sources;
@@ -136,7 +135,7 @@ impl<'s> SourceSet<'s> {
     fn of(sources: Vec<&'s Source>, workspace: &'s Workspace) -> anyhow::Result<Self> {
         let mut cells: BTreeMap<_, Vec<&Source>> = BTreeMap::new();
         for (number, source) in sources.iter().enumerate() {
-            // Without a catalogue a voter's cluster is unknown, so its log is not merged with any other.
+            // Without a catalogue a voter's cluster is unknown, so its Raft log is not merged with any other.
             let apart = source.catalogue.is_none().then_some(number);
             if source.log.is_some() {
                 cells.entry((source.epoch, apart)).or_default().push(source);
@@ -189,7 +188,7 @@ impl<'s> SourceSet<'s> {
         Ok((found, Some(catalogue)))
     }
 
-    /// Finds the state of a database. A branch of which no source has a whole state begins at its origin.
+    /// Rebuilds a database's state for `goal`. A branch without a full copy in any source is rebuilt from its parent.
     pub(crate) fn state(
         &self,
         database: LocalId,
@@ -218,8 +217,13 @@ impl<'s> SourceSet<'s> {
             let position = origin.first();
             let first = VerifiedState { position, ..parent };
             let first = Some((&draft, &first));
-            found.proved =
-                rebuild::prove(&found.evidence, first, found.wanted, file, self.workspace)?;
+            found.proved = rebuild::rebuild_verified(
+                &found.evidence,
+                first,
+                found.wanted,
+                file,
+                self.workspace,
+            )?;
         }
         // Ignore the error: the file is removed with the workspace anyway.
         let _ = draft.remove_file();
@@ -245,7 +249,7 @@ impl<'s> SourceSet<'s> {
                     (age(position), is_certain)
                 }
             };
-            let proved = rebuild::prove(&evidence, None, wanted, file, self.workspace)?;
+            let proved = rebuild::rebuild_verified(&evidence, None, wanted, file, self.workspace)?;
             let is_done = age(proved.position) == wanted && (is_certain || wanted >= newest);
             let more = evidence.histories.iter();
             let more = more.filter(|(source, _)| !is_done && source.is_partly_fetched(database));
@@ -277,7 +281,7 @@ impl<'s> SourceSet<'s> {
         }
         self.note_short_histories(&evidence);
         // Older releases left a database in epoch 1 if it was empty at a recovery, so the old and new cells' positions can collide.
-        let mentions = evidence.mentions().into_iter();
+        let mentions = evidence.seen_positions().into_iter();
         let newest = mentions.filter(|it| it.source.epoch == self.epoch);
         let newest = newest.map(|it| it.age.0).max();
         let was_empty =
@@ -336,12 +340,13 @@ fn read_catalogue(directory: &DiskPath, found: &mut SearchResult<'_>) -> anyhow:
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, LocalId::CATALOGUE, &options)?;
     let mut reader = CatalogueReader::default();
-    let control = Control::until(Instant::now() + CATALOGUE_WAIT);
+    let control = Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT);
     let statements = reader.statements();
     opened.database.read(&statements, &control, &mut reader)?;
     match reader.finish()? {
         CatalogueReading::Whole(catalogue) => {
-            found.changed = uncatalogued::changed(&opened.database, &catalogue, &control)?;
+            found.changed =
+                uncatalogued::read_recent_changes(&opened.database, &catalogue, &control)?;
             let deletions = DeletionReader::read(None, |statement, sink| {
                 opened.database.read(&[statement], &control, sink).map(drop)
             });

@@ -1,20 +1,21 @@
-//! Classifies a database that a source has and the chosen catalogue does not list. The first matching row decides:
+//! A source may have a database that the recovered catalogue (the list of databases) lacks. Either the database was deleted, or the
+//! catalogue is stale and the database must be reported as missing. The first matching row decides:
 //!
 //! | found | verdict |
 //! |---|---|
 //! | the catalogue records that it changed or restored the database | deleted |
 //! | it has no content, or had none at the requested time | no loss |
-//! | the catalogue of a source lists it | deleted if the chosen catalogue builds on that one, else missing |
+//! | the catalogue of a source lists it | deleted if the chosen catalogue is a later version of that one, else missing |
 //! | a history marks it as deleted | deleted |
 //! | it was first written to after the last write to the catalogue | missing |
-//! | a source that has it has a catalogue too | that cell has deleted it or given it up |
+//! | its source also has a catalogue, which does not list it | deleted or discarded |
 //! | anything else | missing |
 
 use std::collections::HashSet;
 
 use tidemark_catalogue::{Catalogue, changes};
 use tidemark_engine::{Control, Database, genesis_position};
-use tidemark_history::history_is_of_deleted;
+use tidemark_history::is_history_marked_deleted;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{LocalId, Position, Seq, ValueRef};
@@ -34,8 +35,8 @@ pub(super) struct UnlistedDatabase {
 }
 
 impl SourceSet<'_> {
-    /// Checks a database that `catalogue` does not list. `None`: omitting it loses nothing. `listing` is the catalogue's search.
-    pub(super) fn unlisted(
+    /// Reports a database that `catalogue` lacks, unless omitting it loses nothing. `listing` is the catalogue's search result.
+    pub(super) fn check_unlisted(
         &self,
         database: LocalId,
         listing: &SearchResult<'_>,
@@ -51,7 +52,7 @@ impl SourceSet<'_> {
             Goal::Time(time_ms) => is_written(evidence.at_time(time_ms).0),
             Goal::Newest | Goal::Exactly(_) => evidence.positions().any(is_written),
         };
-        let mut holders = evidence.mentions();
+        let mut holders = evidence.seen_positions();
         holders.retain(|it| it.age.1 != Seq::ZERO);
         let newest = holders.iter().max_by_key(|it| it.age);
         let Some(newest) = newest.filter(|_| has_content) else {
@@ -75,7 +76,7 @@ impl SourceSet<'_> {
             .filter_map(|it| it.history_folder_of(database));
         let is_missing = if listed.is_empty() {
             let is_later = evidence.first_ms().zip(written_ms(listing));
-            !folders.any(|folder| history_is_of_deleted(&folder))
+            !folders.any(|folder| is_history_marked_deleted(&folder))
                 && (is_later.is_some_and(|(first_ms, listed_ms)| first_ms > listed_ms)
                     || holders.iter().all(|it| it.source.catalogue.is_none()))
         } else {
@@ -114,7 +115,7 @@ fn written_ms(found: &SearchResult<'_>) -> Option<u64> {
 }
 
 /// Reads the databases in the catalogue's table `changes`, which has the last thousand or so.
-pub(super) fn changed(
+pub(super) fn read_recent_changes(
     file: &Database,
     catalogue: &Catalogue,
     control: &Control,

@@ -1,8 +1,8 @@
 //! `tidemark verify --data DIR` checks the files of a stopped node.
 //!
 //! 1. The command locks the directory, so no node writes to it meanwhile.
-//! 2. For a voter, it reads the log record by record, the files `applied` and `chain`, and each request table. For a replica, it
-//!    reads `term`.
+//! 2. For a voter, it reads the Raft log, the files `applied` and `chain`, and each request table (which deduplicates retries). For a
+//!    replica, it reads `term`.
 //! 3. For every database, it reads the journal, the frames of the WAL and all pages. The checksum must match a position in the
 //!    journal, and on a voter that position must not be before the one in `chain`. SQLite then checks its own structures.
 //!
@@ -11,9 +11,9 @@
 //! SQLite's check.
 //!
 //! A repair discards nothing. A replica's damaged copy is set aside, since the primary has all of it. A voter's damaged copy is
-//! marked, so that the node fetches it before it answers from it. That requires another voter to confirm now that its copy is intact
-//! and no older. The damaged files stay until they are replaced. A voter's log is never repaired, because a voter that lost a part of
-//! it may have lost votes or entries that it acknowledged. Such a voter must be replaced (`--join --replace`).
+//! marked, so that the node downloads a new copy before serving the database. The repair first checks that another voter has an
+//! intact copy that is at least as new. The damaged files stay until they are replaced. A Raft log is never repaired, because a voter
+//! that lost a part of it may have lost votes or entries that it acknowledged. Such a voter must be replaced (`--join --replace`).
 
 mod local_ids;
 
@@ -28,19 +28,19 @@ use tidemark_engine::{Depth, Finding, Inspection, Severity};
 use tidemark_host::data_directory::{DATABASES, copy_in};
 use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
-use tidemark_server::{Identity, IdleDirectory, read_key_file, unlock_folder};
+use tidemark_server::{Identity, StoppedDirectory, read_key_file, unlock_folder};
 use tokio::time::timeout;
 
 use crate::Output;
 
 /// Name of the catalogue.
 pub const CATALOGUE: &str = "catalogue";
-/// The files that a node recreates. Without `log.synced`, a voter is only less sure where its log ends. A replica fetches the others.
-const REWRITTEN: [&str; 3] = ["log.synced", "settings", "listing"];
+/// The files that a repair may delete because the node recreates them. `log.synced` only helps to find the Raft log's end.
+const RECREATED_FILES: [&str; 3] = ["log.synced", "settings", "listing"];
 /// The timeout for another voter to verify all pages of one database.
-const PEER_WAIT: Duration = Duration::from_secs(120);
+const PEER_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long another voter may take to report its status.
-const STATUS_WAIT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The arguments of an offline check.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub struct Unread(String);
 #[derive(Debug)]
 pub struct NodeInspection {
     pub identity: Identity,
-    /// The log and the other files that only a voter has.
+    /// The Raft log and the other files that only a voter has.
     pub voter: Option<VoterFiles>,
     /// The findings in the files that only a replica has.
     findings: Vec<Finding>,
@@ -87,7 +87,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let shown = options.directory.display();
     let unseen = || Unread(format!("'{shown}' was not looked at"));
-    let locked = IdleDirectory::take(options.directory).with_context(unseen)?;
+    let locked = StoppedDirectory::take(options.directory).with_context(unseen)?;
     let (directory, depth) = (options.directory.to_owned(), options.depth);
     let identity = locked.identity().clone();
     let seen = tokio::task::spawn_blocking(move || inspect(&directory, identity, depth));
@@ -176,7 +176,7 @@ fn inspect(
     })
 }
 
-/// Reports files that are older than the start of the log. They must have been copied there.
+/// Reports database files that are too old to catch up from the Raft log. They must have been copied in from elsewhere.
 fn check_not_stale(
     path: &DiskPath,
     position: Option<Position>,
@@ -200,8 +200,11 @@ async fn repair(
     let of_voter = seen.voter.iter().flat_map(|voter| &voter.findings);
     let own: Vec<_> = of_voter.chain(&seen.findings).collect();
     let damage = own.iter().filter(|f| f.severity == Severity::Damage);
-    let (rewritten, lasting): (Vec<&Finding>, Vec<&Finding>) =
-        damage.partition(|finding| REWRITTEN.iter().any(|name| finding.path.ends_with(name)));
+    let (rewritten, lasting): (Vec<&Finding>, Vec<&Finding>) = damage.partition(|finding| {
+        RECREATED_FILES
+            .iter()
+            .any(|name| finding.path.ends_with(name))
+    });
     if let Some(finding) = lasting.first() {
         let path = finding.path.display();
         match seen.identity.role {
@@ -254,7 +257,7 @@ async fn repair(
                 let durable = voter.durable.get(&id).copied();
                 let here = inspection.position.or(inspection.noted);
                 let least = later(here, durable);
-                let holder = holder(voter, id, least, connect).await?;
+                let holder = find_intact_peer(voter, id, least, connect).await?;
                 tidemark_engine::mark_damaged(&directory, "found by tidemark verify")
                     .with_context(|| format!("mark '{}'", directory.display()))?;
                 writeln!(
@@ -291,7 +294,7 @@ fn later(one: Option<Position>, other: Option<Position>) -> Option<Position> {
 }
 
 /// Returns the base URL of another voter that has an intact copy no older than `least`.
-async fn holder(
+async fn find_intact_peer(
     voter: &VoterFiles,
     id: LocalId,
     least: Option<Position>,
@@ -305,8 +308,12 @@ async fn holder(
     }
     let mut refusals = Vec::new();
     for (node, url) in &voter.others {
-        let asked = timeout(PEER_WAIT, check_peer_copy(*node, url, id, least, connect)).await;
-        match asked.unwrap_or_else(|_| bail!("no answer in {PEER_WAIT:?}")) {
+        let asked = timeout(
+            PEER_TIMEOUT,
+            check_peer_copy(*node, url, id, least, connect),
+        )
+        .await;
+        match asked.unwrap_or_else(|_| bail!("no answer in {PEER_TIMEOUT:?}")) {
             Ok(()) => return Ok(url.clone()),
             Err(error) => refusals.push(format!("voter {node} at {url}: {error:#}")),
         }
@@ -325,9 +332,9 @@ async fn check_peer_copy(
     least: Option<Position>,
     connect: Connect<'_>,
 ) -> anyhow::Result<()> {
-    let client = connect(url).deadline(PEER_WAIT).build()?;
-    let status = timeout(STATUS_WAIT, client.node_status()).await;
-    is_voter(&status.context("no answer")??, node)?;
+    let client = connect(url).deadline(PEER_TIMEOUT).build()?;
+    let status = timeout(STATUS_TIMEOUT, client.node_status()).await;
+    check_is_voter(&status.context("no answer")??, node)?;
     let found = client
         .verify_database(&request_name(id.uuid_if_first()))
         .await?;
@@ -338,7 +345,7 @@ async fn check_peer_copy(
             found.computed
         );
     }
-    covers(found.position, least)
+    check_not_older(found.position, least)
 }
 
 /// Returns the name for a database in requests to nodes. That is its UUID, since a user's database may be called `catalogue`.
@@ -350,7 +357,7 @@ pub fn request_name(id: DatabaseId) -> String {
 }
 
 /// Checks that the address still belongs to this voter. A voter cannot fetch from a replica.
-fn is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
+fn check_is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
     if status.node != node || status.role != Role::Primary {
         bail!(
             "there is node {}, a {:?}, expected voter {node}",
@@ -363,7 +370,7 @@ fn is_voter(status: &NodeStatus, node: NodeId) -> anyhow::Result<()> {
 
 /// Fails unless a copy at `position` has everything that the local one had. The same epoch and sequence number with another checksum
 /// means that they diverged.
-fn covers(position: Position, least: Option<Position>) -> anyhow::Result<()> {
+fn check_not_older(position: Position, least: Option<Position>) -> anyhow::Result<()> {
     let (is_covered, here) = match least {
         Some(least) => (
             position == least || position.age(&least).is_gt(),
@@ -405,7 +412,7 @@ mod tests {
             (at(1, 8), None, true),
             (at(0, 8), None, false),
         ] {
-            let covered = covers(position, least);
+            let covered = check_not_older(position, least);
             assert_eq!(covered.is_ok(), is_covered, "{position}, {least:?}");
         }
     }

@@ -1,8 +1,8 @@
-//! Which pages an embedded replica of libSQL's clients lacks.
+//! Finds the pages to send to an embedded replica, which is a libSQL client's local copy of a database.
 //!
-//! The leader keeps no state per client. A client sends its position: a generation and a frame number in it
-//! ([`tidemark_protocol::embedded`]). The reply is always one transaction that leads to the newest state, with each page once. So a
-//! client never sees half a transaction, and the leader keeps only page numbers.
+//! The leader keeps no state per client. A client sends its position: a generation (one WAL, between two checkpoints) and a frame
+//! number in it ([`tidemark_protocol::embedded`]). The reply is always one transaction that leads to the newest state, with each page
+//! once. So a client never sees half a transaction, and the leader keeps only page numbers.
 //!
 //! | generation | who asks for it | reply |
 //! |---|---|---|
@@ -11,15 +11,15 @@
 //! | the newest | a client at frame n of the [`PageLog`] | the pages from there on |
 //! | any other | | nothing: the client goes on to the next generation |
 //!
-//! The log is in memory. A leader that has none, or one that is too long, begins two new generations. Clients then get the reply in
-//! the table's second row.
+//! The page log is kept only in memory. If it is missing or too long, the leader begins two new generations. Clients then get the
+//! reply in the table's second row.
 //!
 //! A client identifies its copy only by the number of its generation. So each database name has its own range of numbers, which
 //! begins at random ([`first_generation`]), and a recovered cell begins new ranges. A copy with a number outside the range is
 //! refused. It cannot be redirected, because a client steps through the generations one by one.
 //!
 //! Traps:
-//! - A client counts frames. In the newest generation it must reach the end of the log, so it gets as many frames as the log has
+//! - A client counts frames. In the newest generation it must reach the end of the page log, so it gets as many frames as the log has
 //!   after its position. The surplus frames repeat the first page, which SQLite's WAL overwrites in place within one transaction.
 //! - A page that was written and then got its old content back counts as written, because a client may have pulled in between.
 
@@ -32,15 +32,15 @@ use tidemark_engine::LOCK_PAGE;
 use tidemark_protocol::embedded::{Generations, PullTarget};
 use tidemark_protocol::{LocalId, PageNo, Position, Term};
 
-/// A generation ends when it has more frames than this and more than the database has pages. SQLite would checkpoint at about this
-/// size, but clients checkpoint only between generations. Also, a new client is sent the whole log after its file.
+/// A generation ends when its frame count exceeds both this limit and the database's page count. Generations must be short: clients
+/// checkpoint only between them, and a new client downloads all frames. SQLite checkpoints at about this size too.
 const FRAMES_MAX: usize = 1024;
-/// The range of a database name's first generation: above those of releases that counted from 1, and far below 2^32.
+/// A database name's first generation number is drawn from this range. Older releases counted from 1, so it starts high.
 const FIRST: Range<u32> = 1 << 24..1 << 30;
 /// How many generation numbers a recovered cell skips. The lost cell may have used some after the backup was made.
-const SKIPPED: Range<u32> = 1 << 22..1 << 26;
+const RECOVERY_SKIP: Range<u32> = 1 << 22..1 << 26;
 /// A new range of generations has at least this many numbers left below `u32::MAX`.
-const ROOM_MIN: u32 = 1 << 28;
+const GENERATIONS_LEFT_MIN: u32 = 1 << 28;
 
 /// The page logs of all databases.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ pub struct EmbeddedReplicas {
 }
 
 impl EmbeddedReplicas {
-    /// Returns the slot for a database's log. Drops the logs of databases that are no longer `listed`.
+    /// Returns the mutex that holds a database's page log. Drops the page logs of databases that are no longer `listed`.
     pub fn page_log(
         &self,
         database: LocalId,
@@ -69,8 +69,8 @@ pub fn first_generation(known: Option<u32>, random: [u8; 16]) -> u32 {
         let offset = u128::from_le_bytes(random) % u128::from(range.end - range.start);
         range.start + u32::try_from(offset).expect("less than the length of the range")
     };
-    let later = known.and_then(|known| known.max(FIRST.start).checked_add(within(SKIPPED)));
-    let later = later.filter(|later| *later <= u32::MAX - ROOM_MIN);
+    let later = known.and_then(|known| known.max(FIRST.start).checked_add(within(RECOVERY_SKIP)));
+    let later = later.filter(|later| *later <= u32::MAX - GENERATIONS_LEFT_MIN);
     later.unwrap_or_else(|| within(FIRST))
 }
 
@@ -132,7 +132,7 @@ impl PageLog {
         let of_this = known.filter(|known| known.database == database);
         let before = known.map_or(first - 1, |known| known.newest);
         let newest = before.checked_add(2)?;
-        // A list of more than half of the pages saves little, and only grows.
+        // Drop the set of written pages once it covers over half the database: sending all pages costs little more.
         let worth = |since: &BTreeSet<PageNo>| since.len() * 2 <= pages as usize;
         let (full, from, since) = match (of_this, since.filter(worth)) {
             (Some(known), Some(since)) => (known.full, known.since, since),
@@ -175,7 +175,7 @@ impl PageLog {
         };
         let had = usize::try_from(frame).unwrap_or(usize::MAX).max(1) - 1;
         let missing = self.written.get(had..);
-        // No copy stays in generation 1, so the reply does not depend on what the client has.
+        // A client that requests the first frame of generation 1 has no pages yet.
         let has_nothing = (generation, had) == (1, 0);
         let is_ours = has_nothing || (self.first..=newest).contains(&generation);
         if !is_ours || (generation == newest && missing.is_none()) {

@@ -1,12 +1,11 @@
-//! The newest committed transactions in memory, and the subscribers that wait for more.
+//! The feed: an in-memory buffer of recently committed transactions, from which replicas (its subscribers) catch up.
 //!
-//! One bound in bytes covers all databases. The oldest transactions are evicted first, whatever their database. If a subscriber's
-//! position has been evicted, it needs a database image instead, which is also faster for a copy that is far behind. A transaction
-//! above [`TRANSACTION_SENT_BYTES_MAX`] is never kept, so every subscriber gets an image instead.
+//! All databases share one size limit, and the oldest transactions are evicted first. A subscriber whose next transaction was evicted
+//! gets an image (a snapshot of the database's pages) instead, which is also faster for a copy that is far behind. A transaction
+//! above [`TRANSACTION_SENT_BYTES_MAX`] is never buffered, so every subscriber then needs an image.
 //!
-//! While an image is sent, a [`Hold`] spares that database's transactions from eviction, so that other databases cannot evict what
-//! follows the image. Spared transactions have a second bound of the same size. Beyond it, the database that has most loses its
-//! oldest.
+//! After an image, the subscriber needs the transactions that committed during the transfer. A [`Hold`] spares them from eviction.
+//! Spared transactions have a second limit of the same size. Above it, the database with the most spared bytes loses its oldest.
 
 mod subscriber;
 
@@ -129,7 +128,7 @@ impl Feed {
     pub fn skip_to(&self, database: LocalId, newest: Position) {
         self.begin(database, newest);
         for subscriber in self.subscribers() {
-            subscriber.mark(database);
+            subscriber.mark_changed(database);
         }
     }
 
@@ -138,7 +137,7 @@ impl Feed {
         let database = transaction.header().database;
         self.keep(transaction);
         for subscriber in self.subscribers() {
-            subscriber.mark(database);
+            subscriber.mark_changed(database);
         }
     }
 
@@ -251,9 +250,9 @@ impl Feed {
         node: NodeId,
         region: Region,
         url: Option<String>,
-        knows_cells: bool,
+        supports_cells: bool,
     ) -> Arc<Subscriber> {
-        let subscriber = Arc::new(Subscriber::new(node, region, url, knows_cells));
+        let subscriber = Arc::new(Subscriber::new(node, region, url, supports_cells));
         let mut subscribers = self.subscribers.lock();
         subscribers.retain(|known| known.strong_count() > 0);
         subscribers.push(Arc::downgrade(&subscriber));
@@ -265,7 +264,7 @@ impl Feed {
         self.withhold(database, Withheld::Dropped);
     }
 
-    /// Makes the replicas that lack this cell's catalogue look a database up again. They then subscribe anew.
+    /// Ends the subscriptions of replicas that lack this cell's catalogue, so they refetch the database's metadata and resubscribe.
     pub fn announce_edit(&self, database: LocalId) {
         let all = self.subscribers();
         for subscriber in all.iter().filter(|it| !it.has_catalogue()) {
@@ -273,7 +272,7 @@ impl Feed {
         }
     }
 
-    /// Ends all subscriptions to a database. Subscribers are notified before the reply to any freshness probe confirmed later.
+    /// Ends all subscriptions to a database. Subscribers receive this notice before the reply to any later freshness probe.
     pub fn withhold(&self, database: LocalId, why: Withheld) {
         for subscriber in self.subscribers() {
             subscriber.withhold(database, why);
@@ -284,7 +283,7 @@ impl Feed {
     pub fn replicas_without_cells(&self) -> Vec<ReplicaStatus> {
         let now = Instant::now();
         let all = self.subscribers();
-        let old = all.iter().filter(|one| !one.knows_cells);
+        let old = all.iter().filter(|one| !one.supports_cells);
         old.map(|one| one.status(now)).collect()
     }
 

@@ -1,4 +1,5 @@
-//! A read by bookmark: a node answers from its own copy, and never from an older state than the session has seen.
+//! Serves a read from the node's local copy. The request's bookmark names the last state that the client's session saw, and the read
+//! must not see an older one.
 //!
 //! A follower and a replica both call [`by_bookmark`]. Where they differ, it calls their [`LocalCopy`].
 //!
@@ -6,8 +7,7 @@
 //!    it lacks.
 //! 2. **Bookmark.** Its signature is verified. It names the position that the session has seen. If a recovery of the cluster may
 //!    have lost that position, the leader must look it up ([`needs_history`]).
-//! 3. **Empty copy.** A new database or branch has its name before its content arrives. The node does not answer as if it were
-//!    empty.
+//! 3. **Empty copy.** A new database or branch is listed before its content arrives. The node must not answer from that empty copy.
 //! 4. **Wait.** The node waits until its copy has reached the position, for a part of the request's deadline
 //!    ([`LocalCopy::wait`]). If it does not, the request's [`OnMiss`] decides: forward, read an older state, or fail.
 //! 5. **Run.** The statements run on one snapshot: first on the calling thread, and on a SQL thread if they take long
@@ -38,7 +38,7 @@ use tidemark_protocol::{
 use tracing::field::{self, Empty};
 use tracing::{Span, debug_span};
 
-pub use self::readers::{INLINE_WAIT, Readers};
+pub use self::readers::{INLINE_TIMEOUT, Readers};
 pub use self::whole_copy::{export_failure, export_permit, verify};
 
 /// Why a node does not answer a read from its copy.
@@ -54,7 +54,7 @@ pub enum Declined {
 pub struct Target {
     /// The read accepts this position and later ones. `None` accepts any.
     pub wanted: Option<Position>,
-    /// Whether the copy is a branch that lacks its first state. Then [`OnMiss::Stale`] has no older state to read.
+    /// Whether the copy is a branch whose initial content has not arrived, so that even [`OnMiss::Stale`] cannot read it.
     pub is_pending_branch: bool,
 }
 
@@ -130,7 +130,7 @@ pub async fn by_bookmark<C: LocalCopy>(
     readers: Readers<'_>,
     request: &mut Execute,
 ) -> Result<Answer, Declined> {
-    let target = target(copy, catalogue, request)?;
+    let target = resolve_target(copy, catalogue, request)?;
     let ready = copy.wait(request, target).await?;
     let (rendered, position) = match readers.run(&ready.open, request, ready.expires).await {
         Some(Ok(read)) => read,
@@ -148,7 +148,7 @@ pub async fn by_bookmark<C: LocalCopy>(
 }
 
 /// Verifies the bookmark, handles a copy that is still empty, and returns the position to wait for.
-fn target<C: LocalCopy>(
+fn resolve_target<C: LocalCopy>(
     copy: &C,
     catalogue: &Catalogue,
     request: &Execute,

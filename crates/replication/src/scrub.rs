@@ -1,15 +1,15 @@
 //! The scrub rereads all copies of a node, to find damage in pages that nothing else reads.
 //!
 //! One task visits the copies that are due, the least recently checked first. It reads at most [`Scrub::rate`] bytes and
-//! `COPIES_PER_SECOND_MAX` copies a second. It needs no other node. It does not see a damaged block while the operating system
-//! caches the good one.
+//! `COPIES_PER_SECOND_MAX` copies a second. It needs no other node. Damage on disk goes unnoticed while the OS page cache holds an
+//! intact block.
 //!
 //! - An open copy is read in slices, each from a snapshot of its own, so no WAL is held for long. The engine compares each page
 //!   with its known hash, and a mismatch starts the node's usual repair.
-//! - A small copy that sleeps is read from its files, and woken only if their checksum differs. A large one is woken.
+//! - A closed copy is checked directly in its files. It is opened only if it is large or its checksum is wrong.
 //!
-//! Startup verifies no pages, so every copy is due soon afterwards. During a long round, the file `scrub` names the copy and the
-//! page, and the next start continues there. The file is not synced: without it, a round begins with the first copy.
+//! Startup verifies no pages, so every copy is due soon afterwards. During a long round, the file `scrub` stores the current copy and
+//! page, so a restart resumes there. The file is not synced: without it, a round begins with the first copy.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;

@@ -18,15 +18,15 @@ pub trait Source: Debug + Send + Sync {
 
     /// Confirms that `term` is still current, and that the feed has every transaction that was committed before this call.
     ///
-    /// The future has its own deadline. It may be polled late, or never. `is_urgent` means that a read at a child replica waits for
-    /// the result.
+    /// The future must time out by itself. The caller may poll it late, or never. `is_urgent` means that a read at a child replica
+    /// waits for the result.
     fn confirm(&self, term: Term, is_urgent: bool) -> BoxFuture<'_, bool>;
 
     /// Returns the voters of the cell, each with its base URL.
     fn voters(&self) -> Vec<(NodeId, String)>;
 
     /// Decides whether a replica in `region` can follow the database from `position`. If that changes later, the node must call
-    /// [`Feed::withhold`](crate::Feed::withhold) before it confirms anything more.
+    /// [`Feed::withhold`](crate::Feed::withhold) before `confirm` next succeeds.
     fn follow(
         &self,
         database: LocalId,

@@ -1,15 +1,15 @@
 //! The messages of the stream, by which committed transactions reach a replica.
 //!
-//! A replica has one connection to its source, for all databases of a cell. Every message is one binary WebSocket message: an envelope with
-//! magic, version, kind, length and CRC-32, then the payload. Numbers are little-endian. The byte tables are in
-//! `docs/internals/formats/stream.md`.
+//! A replica has one connection to its source (the leader or a parent replica), for all databases of a cell. Every message is one
+//! binary WebSocket message: an envelope with magic, version, kind, length and CRC-32, then the payload. Numbers are little-endian.
+//! The byte tables are in `docs/internals/formats/stream.md`.
 //!
 //! 1. The replica sends [`ReplicaMessage::Hello`], and the source answers [`SourceMessage::Welcome`].
 //! 2. The replica names its position in each database ([`ReplicaMessage::Follow`]). The source continues from there
 //!    ([`SourceMessage::Transaction`]). If the copy is too old, unknown or of another history, the source asks for its page hashes
 //!    ([`SourceMessage::NeedHashes`]).
-//! 3. After the hashes the source sends an image: a beginning, the pages that differ, and an end. Then transactions follow again.
-//!    Most pages come before the beginning if both sides allow that ([`RESUMES`]).
+//! 3. After the hashes the source sends an image: `ImageBegin`, the pages that differ, and `ImageEnd`. Then transactions follow
+//!    again. Most pages come before `ImageBegin` if both sides allow that ([`RESUMES`]).
 //! 4. Heartbeats and their echoes show each side that the other is alive.
 //! 5. The replica sends freshness probes ([`ReplicaMessage::Ask`]). The source confirms that it leads, sends what was committed by
 //!    then, and answers last ([`SourceMessage::Current`]).
@@ -108,8 +108,8 @@ pub enum ReplicaMessage {
     },
     /// The replica answers a heartbeat.
     Echo { stamp: u64 },
-    /// The replica sends a freshness probe. The source must send everything that is committed when it gets this, of the databases
-    /// that the replica followed before, and then answer with [`SourceMessage::Current`].
+    /// A freshness probe, which checks that the replica is up to date. The source must first send all transactions committed so far
+    /// to the subscribed databases, and then reply with [`SourceMessage::Current`].
     Ask {
         /// Identifies the probe, and increases with each one. A child replica makes it odd if a read waits for the reply.
         stamp: u64,
@@ -158,12 +158,11 @@ pub enum SourceMessage {
         stamp: u64,
         term: Term,
     },
-    /// The source answers a probe: it led at a moment after the probe was sent, and has sent everything that was committed by
-    /// then.
+    /// The reply to a freshness probe: the source was still leader after the probe was sent, and has sent all transactions committed
+    /// by then.
     ///
-    /// A `NeedHashes`, `Dropped` or `NotYet` may stand for the transactions of a database. The answer does
-    /// not cover a database that awaits an image, because what was committed after the image began follows its
-    /// [`SourceMessage::ImageEnd`].
+    /// This excludes databases for which the source sent `NeedHashes`, `Dropped` or `NotYet` instead. Transactions that commit during
+    /// an image transfer are sent only after [`SourceMessage::ImageEnd`].
     Current {
         /// The stamp of the probe. This also answers all earlier probes.
         stamp: u64,
@@ -252,7 +251,7 @@ impl ReplicaMessage {
 
     /// Reads a message that must fill `bytes` exactly.
     pub fn decode(bytes: &Bytes) -> Result<Self, StreamError> {
-        let (kind, mut from) = open(bytes)?;
+        let (kind, mut from) = parse_envelope(bytes)?;
         let message = match kind {
             Self::HELLO => {
                 require_bytes(&from, 16)?;
@@ -281,7 +280,7 @@ impl ReplicaMessage {
                 require_bytes(&from, 5)?;
                 let first = PageNo(from.get_u32_le());
                 let last = from.get_u8() != 0;
-                let count = elements(&from, 8, HASHES_PER_MESSAGE_MAX)?;
+                let count = count_elements(&from, 8, HASHES_PER_MESSAGE_MAX)?;
                 let beyond = u64::from(first.0) + count as u64;
                 if count > 0 && (first.0 == 0 || beyond > u64::from(u32::MAX)) {
                     return Err(StreamError::Page {
@@ -298,7 +297,8 @@ impl ReplicaMessage {
                 }
             }
             Self::APPLIED => {
-                let count = elements(&from, 16 + POSITION_BYTES, CONFIRMATIONS_PER_MESSAGE_MAX)?;
+                let count =
+                    count_elements(&from, 16 + POSITION_BYTES, CONFIRMATIONS_PER_MESSAGE_MAX)?;
                 let confirmations = (0..count)
                     .map(|_| Ok((get_database(&mut from)?, get_position(&mut from))))
                     .collect::<Result<_, StreamError>>()?;
@@ -321,7 +321,7 @@ impl ReplicaMessage {
             },
             got => return Err(StreamError::Kind { got }),
         };
-        end(&from, bytes)?;
+        check_consumed(&from, bytes)?;
         Ok(message)
     }
 }
@@ -427,7 +427,7 @@ impl SourceMessage {
 
     /// Decodes a message that must fill `bytes` exactly. Pages, transactions and compressed payloads are not copied.
     pub fn decode(bytes: &Bytes) -> Result<Self, StreamError> {
-        let (kind, mut from) = open(bytes)?;
+        let (kind, mut from) = parse_envelope(bytes)?;
         let message = match kind {
             Self::WELCOME => {
                 require_bytes(&from, 20)?;
@@ -459,7 +459,7 @@ impl SourceMessage {
             }
             Self::PAGES => {
                 let database = get_database(&mut from)?;
-                elements(&from, ENTRY_BYTES, PAGES_PER_MESSAGE_MAX)?;
+                count_elements(&from, ENTRY_BYTES, PAGES_PER_MESSAGE_MAX)?;
                 let pages = Pages(from.split_off(0));
                 pages.validate()?;
                 Self::Pages { database, pages }
@@ -493,7 +493,7 @@ impl SourceMessage {
             Self::PACKED => {
                 require_bytes(&from, 4)?;
                 let message_bytes = from.get_u32_le();
-                at_most(message_bytes as usize, ENVELOPE_BYTES + PAYLOAD_BYTES_MAX)?;
+                check_at_most(message_bytes as usize, ENVELOPE_BYTES + PAYLOAD_BYTES_MAX)?;
                 Self::Packed {
                     message_bytes,
                     packed: from.split_off(0),
@@ -501,7 +501,7 @@ impl SourceMessage {
             }
             got => return Err(StreamError::Kind { got }),
         };
-        end(&from, bytes)?;
+        check_consumed(&from, bytes)?;
         Ok(message)
     }
 }
@@ -520,7 +520,7 @@ pub fn message_bytes(start: &[u8]) -> Result<Option<usize>, StreamError> {
     check_magic(&mut envelope)?;
     envelope.advance(4); // version, kind, flags: looked at with the whole
     let length = envelope.get_u32_le() as usize;
-    at_most(length, PAYLOAD_BYTES_MAX)?;
+    check_at_most(length, PAYLOAD_BYTES_MAX)?;
     Ok(Some(ENVELOPE_BYTES + length))
 }
 
@@ -549,7 +549,7 @@ fn seal(mut message: BytesMut, kind: u8) -> Bytes {
     message.freeze()
 }
 
-fn open(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
+fn parse_envelope(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
     require_bytes(message, ENVELOPE_BYTES)?;
     let mut envelope = message.slice(..ENVELOPE_BYTES);
     let payload = message.slice(ENVELOPE_BYTES..);
@@ -578,8 +578,8 @@ fn open(message: &Bytes) -> Result<(u8, Bytes), StreamError> {
     Ok((kind, payload))
 }
 
-/// Returns the CRC of the message without its magic and its CRC field. It covers the kind, because one bit turns `ImageEnd` into
-/// `Dropped`.
+/// Returns the CRC of the message without its magic and CRC fields. The kind byte is included, because one flipped bit would turn
+/// `ImageEnd` into `Dropped`.
 fn crc(message: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&message[MAGIC.len()..CRC_AT.start]);
@@ -587,7 +587,7 @@ fn crc(message: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn end(rest: &Bytes, message: &Bytes) -> Result<(), StreamError> {
+fn check_consumed(rest: &Bytes, message: &Bytes) -> Result<(), StreamError> {
     if rest.is_empty() {
         Ok(())
     } else {
@@ -607,7 +607,7 @@ fn check_magic(envelope: &mut impl Buf) -> Result<(), StreamError> {
     Ok(())
 }
 
-fn at_most(got: usize, max: usize) -> Result<(), StreamError> {
+fn check_at_most(got: usize, max: usize) -> Result<(), StreamError> {
     if got > max {
         return Err(StreamError::TooMany { got, max });
     }
@@ -625,9 +625,9 @@ fn require_bytes(from: &Bytes, bytes: usize) -> Result<(), StreamError> {
 }
 
 /// Returns the number of elements of size `bytes_each` in `from`. Fails on a remainder, or above `max`.
-fn elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, StreamError> {
+fn count_elements(from: &Bytes, bytes_each: usize, max: usize) -> Result<usize, StreamError> {
     let got = from.len() / bytes_each;
-    at_most(got, max)?;
+    check_at_most(got, max)?;
     if !from.len().is_multiple_of(bytes_each) {
         return Err(StreamError::Length {
             got: from.len(),
@@ -648,7 +648,7 @@ fn get_database(from: &mut Bytes) -> Result<LocalId, StreamError> {
 fn get_voters(from: &mut Bytes) -> Result<Vec<(NodeId, String)>, StreamError> {
     let mut voters = Vec::new();
     while !from.is_empty() {
-        at_most(voters.len() + 1, VOTERS_PER_MESSAGE_MAX)?;
+        check_at_most(voters.len() + 1, VOTERS_PER_MESSAGE_MAX)?;
         require_bytes(from, 10)?;
         voters.push((NodeId(from.get_u64_le()), get_url(from)?));
     }
@@ -680,7 +680,7 @@ fn put_region(to: &mut BytesMut, region: &Region) {
 /// The region fills the rest of the message.
 fn get_region(from: &mut Bytes) -> Result<Region, StreamError> {
     let text = from.split_off(0);
-    at_most(text.len(), Region::LENGTH_MAX)?;
+    check_at_most(text.len(), Region::LENGTH_MAX)?;
     let region = String::from_utf8_lossy(&text).parse::<Region>();
     region.map_err(|error| StreamError::Region {
         reason: error.to_string(),

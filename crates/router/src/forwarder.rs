@@ -1,15 +1,14 @@
 //! Sends a request to the leader, and returns its answer.
 //!
-//! 1. A request is forwarded only once, so that nodes which each take another for the leader cannot pass it in a
-//!    circle.
-//! 2. The request leaves unchanged, with a CRC, its id (`tidemark-request-id`), the ids of this node
-//!    (`tidemark-forwarded-by`) and its cluster, and the time that is left. It does not go to a source that this node
-//!    refuses, and a node of another cluster refuses it.
+//! 1. A request is forwarded only once, so that it cannot loop between nodes that disagree about the leader.
+//! 2. The request leaves unchanged, with a CRC, its id (`tidemark-request-id`), the ids of this node (`tidemark-forwarded-by`) and
+//!    its cluster, and the time that is left. It is never sent to an upstream that this node refuses to replicate from. A node of
+//!    another cluster rejects it.
 //! 3. The answer is streamed back unchanged. Between the nodes it may be compressed.
 //! 4. If no node was reached, or the node said that it does not lead, the request certainly did not run
 //!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
-//! 5. If the other node no longer leads, or no leader is expected, the wait ends as soon as that node is silent. A node that shuts
-//!    down gracefully takes no new connections, but answers the requests that it has.
+//! 5. If the other node no longer leads, or no leader is expected, the wait ends when that node stops responding to health probes. A
+//!    node that shuts down gracefully takes no new connections, but answers the requests that it has.
 //!
 //! What a broken connection means depends on whether the request was already being sent (`withdrawable_body`). A request that may
 //! have run is sent once more, under the same id (`in_doubt`).
@@ -78,19 +77,19 @@ const IDLE_CONNECTIONS_MAX: usize = 256;
 /// Idle timeout of pooled connections. Shorter than any server's, so that none is reused just as the server closes it.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The other node answers by the deadline that it was given. Its answer may need this much longer to arrive.
-const LATENESS_MAX: Duration = Duration::from_secs(2);
+const DEADLINE_GRACE: Duration = Duration::from_secs(2);
 /// The longest wait for the next part of a response body.
-const SILENCE_MAX: Duration = DEADLINE_MAX.saturating_add(LATENESS_MAX);
+const BODY_READ_TIMEOUT: Duration = DEADLINE_MAX.saturating_add(DEADLINE_GRACE);
 /// How often to check whether the node that works on a request still leads.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a former leader has to answer a health probe: a connection and a round trip around the world.
-const PROBE_WAIT: Duration = Duration::from_millis(800);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The longest answer to a probe.
 const PROBE_BYTES_MAX: usize = 64 << 10;
 /// How long a client should wait when no node leads. An election takes about a second.
-const UNAVAILABLE_WAIT: Duration = Duration::from_millis(200);
+const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a client should wait when no leader is expected. A wait this long marks an outage ([`is_outage`]).
-const OUTAGE_WAIT: Duration = Duration::from_secs(1);
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Headers that concern one connection, not the request.
 const HOP_BY_HOP: [HeaderName; 9] = [
@@ -119,8 +118,8 @@ pub struct Outgoing<'r> {
     pub head: Cow<'r, Parts>,
     pub body: Bytes,
     pub effect: Effect,
-    /// The client's request id, or one that this node generated and uses for all tries. It is `None` where an id would
-    /// identify an earlier request: a generated one would claim that this is a new one.
+    /// The id that deduplicates retries: the client's, or one generated here. `None` for a request whose id would refer to an earlier
+    /// request, because a generated id would mark it as new.
     pub id: Option<RequestId>,
 }
 
@@ -153,7 +152,7 @@ impl Upgrades {
 #[derive(Debug)]
 pub enum Forwarded {
     Answered(Response),
-    /// The request certainly did not run, and another node might run it. This is the answer if none does.
+    /// The request did not run, so it can be retried at another node. Holds the result to return if no retry succeeds.
     NotRun(Result<Response, Failure>),
 }
 
@@ -165,11 +164,11 @@ impl Forwarded {
             Self::Answered(response) => Ok(response),
             Self::NotRun(outcome) if !route.election_wait().is_zero() => outcome,
             Self::NotRun(Ok(mut response)) => {
-                let wait = HeaderValue::from(OUTAGE_WAIT.as_secs());
+                let wait = HeaderValue::from(OUTAGE_RETRY_DELAY.as_secs());
                 response.headers_mut().insert(RETRY_AFTER, wait);
                 Ok(response)
             }
-            Self::NotRun(Err(failure)) => Err(failure.retry_after(OUTAGE_WAIT)),
+            Self::NotRun(Err(failure)) => Err(failure.retry_after(OUTAGE_RETRY_DELAY)),
         }
     }
 }
@@ -248,7 +247,7 @@ impl Forwarder {
         outgoing: &Outgoing<'_>,
         options: &RequestOptions,
     ) -> Result<Forwarded, ForwardError> {
-        let remaining = options.for_work()?.limit;
+        let remaining = options.work_deadline()?.limit;
         if let Err(refusal) = check_accepted(route.node(), upstream) {
             return Ok(Forwarded::NotRun(Err(refusal)));
         }
@@ -271,7 +270,7 @@ impl Forwarder {
         let request = build_request(upstream, head, headers, Body::new(body))?;
         self.forwarded.inc();
         let sent = timeout(
-            remaining.saturating_add(LATENESS_MAX),
+            remaining.saturating_add(DEADLINE_GRACE),
             self.client.send(request),
         );
         // The logs of both nodes have the id, whether the client or this node chose it.
@@ -280,7 +279,7 @@ impl Forwarder {
             biased;
             // An answer that has arrived takes precedence.
             sent = sent.instrument(span.clone()) => sent,
-            () = self.lost(route, upstream) => {
+            () = self.wait_until_lost(route, upstream) => {
                 return if handle.withdraw() || effect == Effect::Reads {
                     self.unreachable.note(upstream, &"it led and is not heard of any more");
                     let failure = unavailable(format!("{upstream} cannot be reached"));
@@ -301,7 +300,7 @@ impl Forwarder {
                 Ok(answer) if is_not_leader(&answer) => Ok(Forwarded::NotRun(Ok(answer))),
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
-                    let fault = fault(&answer);
+                    let fault = server_fault_kind(&answer);
                     if let Some(kind) = fault {
                         warn!(%upstream, request, kind, "a request that was passed on failed there");
                     }
@@ -343,7 +342,7 @@ impl Forwarder {
     }
 
     /// Resolves once `upstream` is unresponsive, and either it no longer leads or no election is expected to succeed.
-    async fn lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
+    async fn wait_until_lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
         loop {
             if let Some(cell) = route.remote_cell() {
                 sleep(PROBE_INTERVAL).await;
@@ -356,7 +355,7 @@ impl Forwarder {
                 continue;
             }
             match self.probe(upstream, HEALTH).await {
-                Some(Err(error)) if is_silence(&error) => return,
+                Some(Err(error)) if is_unresponsive(&error) => return,
                 // `upstream` is no URL, so nothing can answer there.
                 None => return,
                 Some(_) => {}
@@ -369,7 +368,9 @@ impl Forwarder {
         let url = format!("{}{path}", upstream.trim_end_matches('/'));
         let request = Request::builder().method(Method::GET).uri(&url);
         let request = request.body(Body::empty()).ok()?;
-        let answer = self.client.exchange(request, PROBE_WAIT, PROBE_BYTES_MAX);
+        let answer = self
+            .client
+            .exchange(request, PROBE_TIMEOUT, PROBE_BYTES_MAX);
         Some(answer.await.map(|answer| answer.status()))
     }
 
@@ -418,7 +419,7 @@ impl Forwarder {
     }
 }
 
-/// Fails if `node` refuses to follow `upstream`: a write there would not belong to the data here.
+/// Fails if `node` refuses to replicate from `upstream`, because a write sent there would go to unrelated data.
 fn check_accepted(node: &dyn Health, upstream: &str) -> Result<(), Failure> {
     match node.refused().iter().find(|source| source.url == upstream) {
         Some(source) => Err(unavailable(format!(
@@ -452,9 +453,9 @@ pub fn check_cluster(
     }
 }
 
-/// Whether the error means that the peer is unresponsive. A refused connection shows that its machine is up, and if its process had
-/// exited, the connection that carried the request would have broken.
-fn is_silence(error: &HttpError) -> bool {
+/// Whether the error means that the peer is unresponsive. A refused connection does not count: the peer may be shutting down
+/// gracefully, and still answer the request in flight.
+fn is_unresponsive(error: &HttpError) -> bool {
     if error.is_connect() {
         let refused = [ErrorKind::ConnectionRefused, ErrorKind::ConnectionReset];
         !error.io_kind().is_some_and(|kind| refused.contains(&kind))
@@ -474,7 +475,7 @@ fn is_not_leader(answer: &Response) -> bool {
 }
 
 /// Returns the kind of another node's failure, unless the client caused it or it is transient.
-fn fault(answer: &Response) -> Option<&str> {
+fn server_fault_kind(answer: &Response) -> Option<&str> {
     let kind = header::text(answer.headers(), headers::FAILURE)?;
     let faults = FAULTS.map(FailureKind::name);
     faults.contains(&kind).then_some(kind)
@@ -482,10 +483,11 @@ fn fault(answer: &Response) -> Option<&str> {
 
 /// Whether a failure asks the client to wait for longer than an election takes.
 pub fn is_outage(failure: &Failure) -> bool {
-    failure.retry_after.is_some_and(|wait| wait >= OUTAGE_WAIT)
+    failure
+        .retry_after
+        .is_some_and(|wait| wait >= OUTAGE_RETRY_DELAY)
 }
 
-/// Builds the request for `upstream`.
 fn build_request(
     upstream: &str,
     head: &Parts,
@@ -505,7 +507,7 @@ fn build_request(
 
 fn decode_answer(answer: Answer) -> Result<Response, CrcError> {
     let (mut head, body) = answer.into_parts();
-    let body = Body::new(TimeoutBody::new(SILENCE_MAX, body));
+    let body = Body::new(TimeoutBody::new(BODY_READ_TIMEOUT, body));
     let body = decompression::from_node(&mut head.headers, body);
     let body = crc::check_response(head.status, &mut head.headers, body)?;
     head.headers = end_to_end(&head.headers);
@@ -529,5 +531,5 @@ fn end_to_end(headers: &HeaderMap) -> HeaderMap {
 }
 
 pub(crate) fn unavailable(reason: impl Into<String>) -> Failure {
-    Failure::unavailable(reason).retry_after(UNAVAILABLE_WAIT)
+    Failure::unavailable(reason).retry_after(UNAVAILABLE_RETRY_DELAY)
 }

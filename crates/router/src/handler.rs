@@ -15,8 +15,8 @@ use super::forwarder::{Effect, Outgoing, is_outage};
 use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
 use crate::http::options::RequestOptions;
 
-type Running<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
-type Work<'r> = Box<dyn Fn(RequestOptions) -> Running<'r> + Send + 'r>;
+type WorkFuture<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
+type Work<'r> = Box<dyn Fn(RequestOptions) -> WorkFuture<'r> + Send + 'r>;
 
 struct Handler<'r, const NEEDS_LEADER: bool> {
     node: &'r dyn Node,
@@ -50,7 +50,7 @@ impl DatabaseRoute<'_> {
         run_at_leader(self, handler, options).await
     }
 
-    /// Does `work`, which changes nothing, unless this node is not meant to hold the database. Then the leader answers.
+    /// Runs the read-only `work` locally, or forwards the request to the leader if this node keeps no copy of the database.
     pub async fn at_copy<F>(
         self,
         head: &Parts,
@@ -165,7 +165,7 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
         output.is_ok()
     }
 
-    fn outlasts_database(&self) -> bool {
+    fn replays_after_deletion(&self) -> bool {
         self.effect == Effect::Writes
     }
 }

@@ -3,11 +3,11 @@
 //! Every request that may need the leader goes through [`DatabaseRoute::run`]:
 //!
 //! 1. If this node may be able to run the request, it tries. Most requests end here, and the router has allocated nothing.
-//! 2. All others enter one loop (`search`), which tries here and at leaders ([`forwarder`]) until one has an answer. Every
-//!    try has the same request id, so it counts once.
+//! 2. All others enter a retry loop (`search`), which tries this node and the leaders ([`forwarder`]) until one has an answer. Every
+//!    try has the same request id, so it takes effect at most once.
 //!
-//! A request starts over only if it certainly did not run, or once under the same id. An unknown outcome stays unknown
-//! unless that retry succeeds. Only upload and download links use the forwarder directly, and do not start over.
+//! A request that certainly did not run is retried freely. A request that may have run is retried once, and its outcome is unknown
+//! unless that retry succeeds. Only upload and download links use the forwarder directly, and are never retried.
 
 mod access;
 pub mod forwarder;
@@ -51,7 +51,7 @@ pub trait Routable: Send {
     /// Whether only the leader can run this type of request.
     const NEEDS_LEADER: bool = false;
 
-    /// The request has a read contract, and its answer says why it was forwarded.
+    /// Whether the request has a read consistency level. If so, a response header reports why it was forwarded.
     const HAS_CONTRACT: bool = !Self::NEEDS_LEADER;
 
     /// Tries the request at this node.
@@ -86,7 +86,7 @@ pub trait Routable: Send {
     }
 
     /// Whether the home cell may have the answer to an earlier try, although the database no longer exists.
-    fn outlasts_database(&self) -> bool {
+    fn replays_after_deletion(&self) -> bool {
         false
     }
 }

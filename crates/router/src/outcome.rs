@@ -1,4 +1,4 @@
-//! Waits for work that was handed to the node. After the handover, only the node can report that it had no effect.
+//! Waits for work that may write. Once it has started, a timeout or panic must be reported as an unknown outcome.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tracing::error;
 
 /// A node answers by the deadline that it was given. The gateway waits this much longer before it gives up.
-const LATENESS_MAX: Duration = Duration::from_secs(1);
+const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 
 /// Waits for `work`, which may change something. If it panics or overruns `deadline`, the outcome is unknown.
 ///
@@ -21,7 +21,7 @@ pub fn await_outcome<T>(
 ) -> impl Future<Output = Result<T, Failure>> {
     let guarded = AssertUnwindSafe(Box::pin(work)).catch_unwind();
     async move {
-        match timeout(deadline.saturating_add(LATENESS_MAX), guarded).await {
+        match timeout(deadline.saturating_add(DEADLINE_GRACE), guarded).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(panic)) => {
                 error!(panic = panic_text(&*panic), "node panicked at work");

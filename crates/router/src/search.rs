@@ -1,21 +1,18 @@
-//! The retry loop for a request that its first local try did not complete. All waits for one cell's leader belong to one [`LeaderSearch`].
+//! The retry loop for a request that was not completed locally. A [`LeaderSearch`] paces the waits for an election.
 //!
-//! A cluster of one cell is a directory that always answers "here": the loop never leaves that cell, and tries it by
-//! [`one_cell`]. With several cells, or on a replica without a catalogue, the node that the client asked does all the
-//! searching, under one request id and one deadline:
+//! In a cluster of one cell, each try is made by [`one_cell`]. With several cells, or on a replica without a catalogue, the node that
+//! received the client's request searches for the database, with one request id and one deadline:
 //!
-//! 1. It takes the cell from its catalogue or its copy, else from the cache, else from a look-up. All three are hints.
-//! 2. It tries its own copy, and then that cell's leader.
-//! 3. A node that gets a forwarded request and cannot run it answers 503. `tidemark-leader` names the leader of its cell.
-//!    `tidemark-cell` names the other cell of a move, or is `unknown`. The first few redirects are followed without a pause.
-//! 4. After `unknown` it asks the home cell. The database does not exist only if the home's answer leads to no cell that has it.
-//! 5. If the cell has no leader, or redirects lead in a circle, it waits. Meanwhile it asks the home once a second, because the hint
-//!    may be old.
-//! 6. If the database does not exist, the request may be the retry of its deletion or of another operation. The home has the
-//!    first answer.
+//! 1. Take the database's cell from the local catalogue or copy, else from the cache, else from a lookup. Each may be stale.
+//! 2. Try the local copy, and then that cell's leader.
+//! 3. Follow redirects, the first few without a pause. A redirect is a 503 with a header: `tidemark-leader` names the cell's leader,
+//!    and `tidemark-cell` names the other cell of a move, or is `unknown`.
+//! 4. After `unknown`, query the home cell, which lists all databases. If that leads to no owning cell, the database does not exist.
+//! 5. If the cell has no leader, or the redirects loop, wait. Query the home cell once a second, in case the database has moved.
+//! 6. If the database does not exist, the request may be a retry, such as of its deletion. Get the stored response from the home cell.
 //!
-//! A request that may have run takes the same steps once more. The table of requests moves with its database, so the owning cell
-//! repeats the first answer. The outcome stays unknown unless that retry succeeds.
+//! A request that may have run is retried once by these steps. That is safe because the request table, which deduplicates retries,
+//! moves with its database. The outcome stays unknown unless the retry succeeds.
 
 mod one_cell;
 
@@ -41,7 +38,7 @@ use crate::trace;
 /// The pause before following each redirect beyond the first few.
 const HOP_PAUSE: Duration = Duration::from_millis(40);
 /// Timeout for re-checking a database's cell at the home cell (step 5), which must not prolong an election wait much.
-const RECHECK_MAX: Duration = Duration::from_secs(1);
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most local tries. A database may move here between a failed try and the lookup of its cell.
 const TRIES_HERE_MAX: usize = 3;
@@ -90,7 +87,7 @@ pub(crate) struct Search<'r, R: Routable> {
 }
 
 impl<'r, R: Routable> Search<'r, R> {
-    /// Begins the search out of line, so that a first try carries neither its future nor its stack frame.
+    /// Starts the search. Boxed and not inlined, to keep the future and the stack frame of the caller's fast path small.
     #[inline(never)]
     pub(crate) fn boxed(
         route: DatabaseRoute<'r>,
@@ -117,17 +114,17 @@ impl<'r, R: Routable> Search<'r, R> {
 
     async fn run(mut self) -> Result<R::Output, Failure> {
         let Cells::Several { held } = self.cells else {
-            return self.repeat(None).await;
+            return self.retry_loop(None).await;
         };
         if self.options.forwarded {
             return self.run_forwarded().await;
         }
-        let mut outcome = self.repeat(held).await;
+        let mut outcome = self.retry_loop(held).await;
         let may_be_a_retry = self.options.request.is_some() || self.doubt.is_some();
         if matches!(&outcome, Err(failure) if failure.kind == FailureKind::NoDatabase)
             && may_be_a_retry
             && self.route.database.is_some()
-            && self.request.outlasts_database()
+            && self.request.replays_after_deletion()
         {
             outcome = Box::pin(self.answer_at_home()).await;
         }
@@ -164,7 +161,7 @@ impl<'r, R: Routable> Search<'r, R> {
         Ok(self.request.forwarded(response))
     }
 
-    async fn repeat(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
+    async fn retry_loop(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
         let (directory, deadline) = (self.route.directory(), self.options.deadline);
         let hint = match (held, self.route.database) {
             (Some(cell), _) => {
@@ -201,7 +198,7 @@ impl<'r, R: Routable> Search<'r, R> {
                 | TryOutcome::Again => false,
             };
             if is_stuck && may_recheck && Instant::now() >= recheck_at {
-                let soon = Deadline::after(RECHECK_MAX.min(deadline.remaining() / 2));
+                let soon = Deadline::after(RECHECK_TIMEOUT.min(deadline.remaining() / 2));
                 let named = Box::pin(self.look_up(soon)).await;
                 recheck_at = Instant::now() + RECHECK_INTERVAL;
                 match named {
@@ -307,7 +304,7 @@ impl<'r, R: Routable> Search<'r, R> {
     fn missing(&self) -> Failure {
         let database = self.route.database.unwrap_or_default();
         self.route.directory().forget(database);
-        match self.route.caller.may_name(&[database]) {
+        match self.route.caller.may_access_named(&[database]) {
             true => no_database(database),
             false => self.route.caller.refuse_name(database),
         }
@@ -362,14 +359,14 @@ impl<'r, R: Routable> Search<'r, R> {
     }
 
     /// Ends the search with the answer of another node.
-    fn answered(&self, mut response: Response, waited: Duration) -> TryOutcome<R::Output> {
+    fn finish_with(&self, mut response: Response, waited: Duration) -> TryOutcome<R::Output> {
         if let Some(why) = self.why {
             envelope::note_forwarded(&mut response, why, waited);
         }
         TryOutcome::Done(self.request.forwarded(response))
     }
 
-    /// Returns `None` if the request must go to a leader.
+    /// Tries the request at this node. Returns `None` if it must be forwarded to a leader.
     async fn try_here(&mut self) -> Result<Option<TryOutcome<R::Output>>, Failure> {
         let node = self.route.node();
         let no_leader = |failure| Ok(Some(TryOutcome::NoLeader(Err(failure))));
@@ -456,7 +453,7 @@ impl<'r, R: Routable> Search<'r, R> {
                         false => route.directory().remember(database, cell, None),
                     }
                 }
-                self.answered(response, waited)
+                self.finish_with(response, waited)
             }
             SendOutcome::Redirect(next) => next.map_or(TryOutcome::Absent, TryOutcome::Next),
             SendOutcome::NotRun(outcome) => TryOutcome::NoLeader(outcome),

@@ -14,7 +14,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use crate::http::header;
 
-/// Creates the span of a request. Only an `admitted` client may choose the trace, and have it sampled.
+/// Creates the span of a request. The client's `traceparent` header is honoured only if `admitted` is true.
 pub fn request(route: &str, head: &Parts, admitted: bool) -> Span {
     let span = debug_span!(
         target: TARGET,

@@ -32,8 +32,8 @@ pub enum Change<'a> {
     },
     /// All rows are gone, because they do not fit the new definition or name. The definition follows, and then all new rows.
     Truncate(&'a Table),
-    /// The table is new, or has a new definition. Rows that it has keep their values by position. The last `added` columns are
-    /// new, and have their `default` in those rows.
+    /// The table was created or altered. Existing rows keep their values, matched by column index. The last `added` columns are new,
+    /// and existing rows have the column's `default` there.
     Schema {
         before: Option<&'a Table>,
         after: &'a Table,

@@ -1,11 +1,10 @@
-//! Counts what differs between two states, for the preview of a restore.
+//! Counts the rows and schema objects that differ between a database's present state and a past one, to preview a restore.
 //!
-//! Unlike a change stream, it matches tables by name alone, and compares the columns that both states have. A row is identified by
-//! its rowid, or by its primary key in a table without rowids. In a virtual table, or where the kind of key has changed, all its
-//! values identify it.
+//! Tables are matched by name only, and compared on the columns that both states have. Rows are matched by rowid, or by primary key
+//! in a WITHOUT ROWID table. In a virtual table, or if the kind of key has changed, rows are matched by all their values.
 //!
-//! It reads the interior pages of the present state, and the leaves that differ. Only if an overflow page differs and its leaf does
-//! not, must it read all leaves of the present state, to find that leaf.
+//! Usually only the present state's interior pages and the differing leaves are read. If an overflow page differs but its leaf does
+//! not, all leaves of the present state are scanned to find that leaf.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
@@ -48,7 +47,7 @@ pub fn compare(
         old: Pager::new(now),
         new: Pager::new(then),
     };
-    let (present, past) = (objects(&states.old)?, objects(&states.new)?);
+    let (present, past) = (read_objects(&states.old)?, read_objects(&states.new)?);
     let is_wanted = |table: &Object| !table.is_sqlite_internal();
     let present_schema = Schema::new(&present, is_wanted, &Schema::default(), layouts)?;
     let past_schema = Schema::new(&past, is_wanted, &present_schema, layouts)?;
@@ -69,7 +68,7 @@ pub fn compare(
     {
         is_any_touched = is_any_touched || pair.is_touched(&states)?;
     }
-    let mut found = other_objects(&present, &past);
+    let mut found = compare_non_tables(&present, &past);
     for (pair, shared) in pairs.iter().zip(&shared) {
         let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
         let mut difference = difference("table", &pair.table.name, texts);
@@ -92,10 +91,10 @@ pub fn compare(
             },
         );
         if shared.has_key {
-            count_by_key(old, new, pair.keeps_rows.then_some(&walk), &mut difference)?;
+            count_row_differences(old, new, pair.keeps_rows.then_some(&walk), &mut difference)?;
         } else {
             let sides = [pair.old.map(|_| (now, old)), pair.new.map(|_| (then, new))];
-            count_by_values(sides, &mut difference)?;
+            count_keyless_differences(sides, &mut difference)?;
         }
         found.push(difference);
     }
@@ -107,9 +106,9 @@ pub fn compare(
     Ok(found)
 }
 
-fn objects(pager: &Pager<'_>) -> Result<Vec<Object>> {
+fn read_objects(pager: &Pager<'_>) -> Result<Vec<Object>> {
     let runs =
-        Walk::new(&mut PageMap::default(), pager.count).new_tree(pager, SCHEMA_ROOT, None)?;
+        Walk::new(&mut PageMap::default(), pager.count).visit_new_tree(pager, SCHEMA_ROOT, None)?;
     Object::read_all(pager, &runs)
 }
 
@@ -120,20 +119,20 @@ fn map(
     differing: &[u32],
 ) -> Result<PageMap> {
     let roots = objects.iter().map(|it| it.root).filter(|root| *root != 0);
-    if let Some(map) = PageMap::around(pager, roots.chain([SCHEMA_ROOT]), differing)? {
+    if let Some(map) = PageMap::build_partial(pager, roots.chain([SCHEMA_ROOT]), differing)? {
         return Ok(map);
     }
     let mut map = PageMap::default();
     let mut walk = Walk::new(&mut map, pager.count);
     for root in schema.tables.iter().flat_map(|table| &table.roots) {
-        walk.new_tree(pager, *root, None)?;
+        walk.visit_new_tree(pager, *root, None)?;
     }
     walk.commit();
     Ok(map)
 }
 
 /// Compares indexes, views and triggers by their text.
-fn other_objects(present: &[Object], past: &[Object]) -> Vec<Difference> {
+fn compare_non_tables(present: &[Object], past: &[Object]) -> Vec<Difference> {
     let mut texts = BTreeMap::<_, [Option<&str>; 2]>::new();
     for (side, objects) in [present, past].into_iter().enumerate() {
         for it in objects
@@ -249,7 +248,7 @@ fn project(table: &Table, columns: &[usize]) -> Table {
     }
 }
 
-fn count_by_key(
+fn count_row_differences(
     now: Rows<'_>,
     then: Rows<'_>,
     walk: Option<&Walk<'_>>,
@@ -264,7 +263,7 @@ fn count_by_key(
 }
 
 /// Counts the differing rows of a table without a key, which may have duplicates. `sides` is the present and the past state.
-fn count_by_values(
+fn count_keyless_differences(
     sides: [Option<(&dyn Queryable, Rows<'_>)>; 2],
     counts: &mut Difference,
 ) -> Result<()> {

@@ -11,14 +11,14 @@ use crate::node::{Cell, Node};
 use crate::pages::Pager;
 use crate::record::{append_to_key, decode};
 use crate::sabotage::{Fault, is_injected};
-use crate::walk::{Run, Runs};
+use crate::walk::{CellRange, CellRanges};
 
 /// Some rows of a table in one state.
 #[derive(Clone, Copy)]
 pub(crate) struct Rows<'a> {
     pub(crate) pager: &'a Pager<'a>,
     pub(crate) table: &'a Table,
-    pub(crate) runs: &'a Runs,
+    pub(crate) runs: &'a CellRanges,
 }
 
 /// A row that is not yet decoded.
@@ -102,7 +102,7 @@ impl<'a> Rows<'a> {
 #[derive(Clone)]
 pub(crate) struct Cursor<'a> {
     pager: &'a Pager<'a>,
-    runs: vec_deque::Iter<'a, Run>,
+    runs: vec_deque::Iter<'a, CellRange>,
     current: Option<(Node, Range<u16>)>,
 }
 

@@ -14,7 +14,7 @@ use crate::renames;
 use crate::sabotage::{Fault, is_injected};
 use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, vector_tables};
 use crate::table_pair::{States, TablePair};
-use crate::walk::{PageMap, Runs, Walk};
+use crate::walk::{CellRanges, PageMap, Walk};
 
 pub(crate) const KEY_BYTES_MAX: usize = 64 << 20;
 
@@ -23,15 +23,15 @@ type Report<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<()>;
 /// The settings of a decoder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The tables to report, matched case-insensitively, or `None` for all. Others count as absent, and their pages are not read. So
-    /// a table that is renamed to one of these is new, and comes with all its rows.
+    /// The tables to report (case-insensitive), or `None` for all. Other tables' pages are not read. So a table that is renamed to a
+    /// listed name is reported as newly created, with all its rows.
     pub tables: Option<Vec<String>>,
     /// Report only row changes, not schema changes. A table that is dropped, truncated or renamed yields a delete for each row
-    /// instead. So does one whose old rows now have other values under their column names, as after `RENAME COLUMN`.
+    /// instead. So does a table whose column names now refer to different values, as after `RENAME COLUMN`.
     pub rows_only: bool,
     /// The memory for pairing rows whose key is not the rowid. Less makes huge changes slower, with the same result.
     pub key_bytes_max: usize,
-    /// Treat every possible rename as a rename, as 0.2.0 did. Needed to resume cursors that counted changes that way.
+    /// Reports suspected renames without verifying them, as release 0.2.0 did. Needed to resume that release's stream cursors.
     pub guesses_renames: bool,
 }
 
@@ -113,8 +113,8 @@ impl Decoder {
         self.schema.tables.iter().map(|stored| &*stored.table)
     }
 
-    /// Returns the old and the new name of each table for which the last step would have reported something else with
-    /// [`Options::guesses_renames`].
+    /// Returns the old and new name of each table whose suspected rename the last `advance` corrected. Only these tables are reported
+    /// differently with [`Options::guesses_renames`].
     pub fn corrected(&self) -> &[(String, String)] {
         &self.corrected
     }
@@ -162,7 +162,7 @@ impl Decoder {
         let roots = walk.mark(written);
         let is_schema_written = roots.contains(&SCHEMA_ROOT);
         let next = if is_schema_written || states.old.count == 0 {
-            let runs = walk.new_tree(&states.new, SCHEMA_ROOT, None)?;
+            let runs = walk.visit_new_tree(&states.new, SCHEMA_ROOT, None)?;
             Some(read_schema(
                 &states.new,
                 &runs,
@@ -193,11 +193,11 @@ impl Decoder {
             drop(walk);
             walk = Walk::new(map, page_count);
             walk.mark(written);
-            walk.new_tree(&states.new, SCHEMA_ROOT, None)?;
+            walk.visit_new_tree(&states.new, SCHEMA_ROOT, None)?;
             TablePair::walk_all(&mut pairs, &mut walk, states)?;
         }
         if is_schema_written {
-            walk.old_tree(&states.old, SCHEMA_ROOT)?;
+            walk.visit_old_tree(&states.old, SCHEMA_ROOT)?;
         }
         if let Some(report) = report {
             if !options.rows_only {
@@ -221,7 +221,7 @@ fn send(sink: &mut dyn Sink, change: Change<'_>) -> Result<()> {
 
 fn read_schema(
     pager: &Pager<'_>,
-    runs: &Runs,
+    runs: &CellRanges,
     options: &Options,
     known: &Schema,
     layouts: &dyn Layouts,

@@ -6,7 +6,8 @@
 //!
 //! # Order
 //!
-//! The changes and their order depend on the two states alone. So every node reports the same, and a count can serve as an offset.
+//! The changes and their order depend on the two states alone. So a client can resume on any node by skipping the number of changes
+//! that it has received.
 //!
 //! 1. The dropped tables.
 //! 2. The renamed tables.
@@ -14,7 +15,7 @@
 //! 4. For each table: the deletes, then the creates and updates together.
 //!
 //! Tables are ordered bytewise by their new names. Rows come in the order of their B-tree: by rowid, or by key in a table without
-//! rowids. Nothing is sorted, so even a snapshot takes only some bytes for each page, and one row at a time.
+//! rowids. Nothing is sorted, so even a snapshot needs memory only for one row and a few bytes per page.
 //!
 //! # Modules
 //!

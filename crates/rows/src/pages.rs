@@ -12,7 +12,7 @@ use crate::error::{Error, Result, corrupt};
 /// Enough for a small transaction to read each page once.
 const CACHED_PAGES: usize = 31;
 
-/// Records up to this size are read without reserving memory.
+/// Row records up to this size are not charged to the memory budget.
 pub const LONG_RECORD_BYTES: usize = 256 << 10;
 
 pub(crate) type Image = [u8; PAGE_SIZE];
@@ -24,7 +24,7 @@ pub trait Pages {
     /// Reads a page, numbered from 1. Decoding calls this often, so returning an error is the way to cancel it.
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
 
-    /// Reserves memory for a record above [`LONG_RECORD_BYTES`]. The returned guard is dropped with the record.
+    /// Charges a row record above [`LONG_RECORD_BYTES`] to the memory budget, until the returned guard is dropped.
     fn reserve(&self, _bytes: usize) -> io::Result<Box<dyn Any>> {
         Ok(Box::new(()))
     }
@@ -61,7 +61,7 @@ impl<'a> Pager<'a> {
         }
     }
 
-    /// Reserves memory for a record, if it is long. `page` is its first overflow page, for the error.
+    /// Charges a row record to the memory budget if it is long. `page` is its first overflow page, named in the error.
     pub(crate) fn reserve(&self, page: u32, bytes: usize) -> Result<Option<Box<dyn Any>>> {
         let reserved = (bytes > LONG_RECORD_BYTES).then(|| self.pages.reserve(bytes));
         reserved.transpose().map_err(|source| Error::Read {

@@ -1,9 +1,8 @@
-//! Pairs the old and new rows of a table by key, in bounded memory and without sorting.
+//! Matches the old and new rows of a table by key, in bounded memory and without sorting.
 //!
-//! Both sides come in the order of their B-trees, so a merge finds most partners, and all if the key is the rowid. With another key
-//! the partner may be anywhere: `REPLACE` gives a row a new rowid, and the merge ignores collations. So the keys that the merge
-//! leaves unmatched are collected, as many as fit in memory, and looked up in one pass over the other side. The bound on memory
-//! decides how many such passes there are, but never the result.
+//! Both sides are read in B-tree order, so a merge join finds every match if the key is the rowid. With another key it can miss some:
+//! `REPLACE` gives a row a new rowid, and the join ignores collations. Unmatched keys are therefore collected in batches that fit in
+//! memory, and each batch is looked up in one scan of the other side. Less memory means more scans, with the same result.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -14,13 +13,13 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::record::is_identical;
 use crate::sabotage::{Fault, is_injected};
-use crate::walk::{Runs, Walk};
+use crate::walk::{CellRanges, Walk};
 
 /// The hash table's overhead per key.
 const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// The page and cell of the row with each key, if there is such a row.
-type Partners = HashMap<Box<[u8]>, Option<(u32, u16)>>;
+type RowsByKey = HashMap<Box<[u8]>, Option<(u32, u16)>>;
 
 /// Reports the deletes, then the creates and updates. Pass `walk` only if identical cells mean equal rows: they are skipped.
 pub(crate) fn report_rows(
@@ -84,10 +83,10 @@ pub(crate) fn records_differ(old: Rows<'_>, new: Rows<'_>) -> Result<bool> {
 /// Removes the common prefix (`FRONT`) or suffix of the old and new cells. For a small transaction, only changed rows remain.
 fn trim<const FRONT: bool>(
     walk: &Walk<'_>,
-    (old, old_runs): (Rows<'_>, &mut Runs),
-    (new, new_runs): (Rows<'_>, &mut Runs),
+    (old, old_runs): (Rows<'_>, &mut CellRanges),
+    (new, new_runs): (Rows<'_>, &mut CellRanges),
 ) -> Result<()> {
-    let outer = |runs: &Runs| if FRONT { 0 } else { runs.len() - 1 };
+    let outer = |runs: &CellRanges| if FRONT { 0 } else { runs.len() - 1 };
     while !old_runs.is_empty() && !new_runs.is_empty() {
         let (old_at, new_at) = (outer(old_runs), outer(new_runs));
         let before = Node::read(old.pager, old_runs[old_at].page)?;
@@ -159,7 +158,7 @@ impl<'a> Merge<'a> {
         key_bytes_max: usize,
         mut visit: impl FnMut(&Entry, Option<(u32, u16)>) -> Result<()>,
     ) -> Result<()> {
-        let mut partners = Partners::new();
+        let mut partners = RowsByKey::new();
         while let Some((entry, partner)) = self.next()? {
             let mut partner = partner.map(|it| (it.node.page, it.index));
             if partner.is_none() && self.uses_keys && !is_injected(Fault::PairsOnlyNeighbours) {
@@ -177,7 +176,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Fills `partners` in one scan of the right rows, for the current key and the next keys that the merge cannot match.
-    fn look_ahead(mut self, key_bytes_max: usize, partners: &mut Partners) -> Result<()> {
+    fn look_ahead(mut self, key_bytes_max: usize, partners: &mut RowsByKey) -> Result<()> {
         partners.clear();
         partners.insert(self.key[..].into(), None);
         let mut bytes = self.key.len();

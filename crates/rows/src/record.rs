@@ -35,7 +35,7 @@ pub(crate) fn decode<'a>(
     for field in layout.fields.iter().take(field_count) {
         let stored = match types.is_empty() {
             true => None,
-            false => Some(value(varint(&mut types)?, &mut body)?),
+            false => Some(decode_value(varint(&mut types)?, &mut body)?),
         };
         let Some(at) = *field else { continue };
         let column = layout.columns.get(at)?;
@@ -52,7 +52,7 @@ pub(crate) fn decode<'a>(
 }
 
 #[inline]
-fn value<'a>(serial_type: u64, body: &mut &'a [u8]) -> Option<ValueRef<'a>> {
+fn decode_value<'a>(serial_type: u64, body: &mut &'a [u8]) -> Option<ValueRef<'a>> {
     let length = match serial_type {
         0 => return Some(ValueRef::Null),
         8 => return Some(ValueRef::Integer(0)),

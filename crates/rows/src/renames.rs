@@ -1,12 +1,12 @@
-//! Checks the guess that a table or a column with a new name was renamed.
+//! Decides whether a table or column with a new name was really renamed, or was dropped and another one created.
 //!
-//! A table that is created after a drop gets the old one's root page, and a column that is added after a drop gets the old one's
-//! place. Two states also do not show whether a row changed before a rename or after it. So:
+//! The two cases can look alike: a new table reuses a dropped table's root page, and a new column takes a dropped column's index.
+//! Comparing two states also cannot show whether a row changed before or after a rename. The rules are:
 //!
-//! - Old rows continue under a new name only if all of them are still there, unchanged. Otherwise the table is sent again. No
-//!   `before` can then show a row or a value under a name that it never had.
-//! - A table is reported as renamed only if there is evidence: it has kept its rows, or the schema's version has grown too little for
-//!   a drop and a creation. Otherwise the old table is dropped and the new one created, which gives the same state in both cases.
+//! - Rows carry over to the new name only if every old row is unchanged. Otherwise the whole table is sent again, so that an update's
+//!   `before` never shows a value under a name that it never had.
+//! - A table is reported as renamed only if it kept its rows, or if the schema version rose too little for a DROP plus a CREATE.
+//!   Otherwise a drop and a creation are reported, which give the consumer the correct state either way.
 
 use tidemark_protocol::sql::tokens;
 
@@ -51,7 +51,8 @@ pub(crate) fn correct(
             has_quoted_name(new) || has_quoted_name(old)
         } else {
             if is_shortest.is_none() {
-                is_shortest = Some(statements(states)? == new_schema.statements_since(old_schema));
+                is_shortest =
+                    Some(count_schema_changes(states)? == new_schema.statements_since(old_schema));
             }
             has_quoted_name(new) && is_shortest == Some(true)
         };
@@ -107,7 +108,7 @@ fn has_quoted_name(stored: &StoredTable) -> bool {
 }
 
 /// Returns how many statements have changed the schema between the states.
-fn statements(states: &States<'_>) -> Result<usize> {
+fn count_schema_changes(states: &States<'_>) -> Result<usize> {
     let old = u32_at(&*states.old.get(SCHEMA_ROOT)?, SCHEMA_VERSION_AT);
     let new = u32_at(&*states.new.get(SCHEMA_ROOT)?, SCHEMA_VERSION_AT);
     Ok(new.wrapping_sub(old) as usize)

@@ -12,7 +12,7 @@ use crate::cursor::Rows;
 use crate::error::{Error, Result, corrupt};
 use crate::pages::{Pager, u32_at};
 use crate::record::is_identical;
-use crate::walk::Runs;
+use crate::walk::CellRanges;
 
 /// The root of `sqlite_schema`.
 pub(crate) const SCHEMA_ROOT: u32 = 1;
@@ -22,7 +22,7 @@ pub trait Layouts: Send + Sync {
     /// Returns the layout of a table, given its name and SQL from `sqlite_schema`.
     fn layout(&self, name: &str, sql: &str) -> std::result::Result<Layout, String>;
 
-    /// Reserves the memory of a layout that the decoder will keep.
+    /// Charges a layout that the decoder will keep to the memory budget.
     fn reserve(&self, _sql: &str, _layout: &Layout) -> std::result::Result<(), Failure> {
         Ok(())
     }
@@ -48,7 +48,7 @@ pub(crate) struct Object {
 
 impl Object {
     /// Reads the cells of `sqlite_schema`.
-    pub(crate) fn read_all(pager: &Pager<'_>, runs: &Runs) -> Result<Vec<Self>> {
+    pub(crate) fn read_all(pager: &Pager<'_>, runs: &CellRanges) -> Result<Vec<Self>> {
         let header = pager.get(SCHEMA_ROOT)?;
         let (page_size, reserved_bytes, encoding) =
             (u32_at(&header, 16) >> 16, header[20], u32_at(&header, 56));
@@ -164,7 +164,7 @@ impl Schema {
     ) -> Result<Self> {
         let table_of = |object: &Object| match known.get(&object.name) {
             Some(known) if known.table.sql == object.sql => Ok(known.table.clone()),
-            _ => define(object, layouts).map(Arc::new),
+            _ => build_table(object, layouts).map(Arc::new),
         };
         let all = objects.iter().filter(|object| object.kind == "table");
         let ordinary = all.clone().filter(|object| object.root != 0);
@@ -237,7 +237,7 @@ impl Schema {
     }
 }
 
-fn define(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
+fn build_table(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
     let (name, sql) = (object.name.clone(), object.sql.clone());
     let message = match layouts.layout(&name, &sql) {
         Ok(layout) if layout.key.iter().all(|at| *at < layout.columns.len()) => {

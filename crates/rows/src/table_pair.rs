@@ -11,9 +11,9 @@ use crate::pages::Pager;
 use crate::pairing::records_differ;
 use crate::sabotage::{Fault, is_injected};
 use crate::schema::{Schema, StoredTable, extends};
-use crate::walk::{Runs, Walk};
+use crate::walk::{CellRanges, Walk};
 
-static NO_RUNS: Runs = Runs::new();
+static NO_RUNS: CellRanges = CellRanges::new();
 
 /// The old and the new database state that are being compared.
 pub(crate) struct States<'a> {
@@ -29,8 +29,8 @@ pub(crate) struct TablePair<'a> {
     /// Whether an identical cell means the same row in both states. If not, the walk returns all old and all new rows.
     pub(crate) keeps_rows: bool,
     /// The cells that may differ according to the last walk, for each of the table's B-trees.
-    old_runs: Vec<Runs>,
-    new_runs: Vec<Runs>,
+    old_runs: Vec<CellRanges>,
+    new_runs: Vec<CellRanges>,
 }
 
 impl<'a> TablePair<'a> {
@@ -118,12 +118,12 @@ impl<'a> TablePair<'a> {
             let mut old_roots = roots(pair.old.filter(|_| pair.keeps_rows));
             for root in roots(pair.new) {
                 pair.new_runs
-                    .push(walk.new_tree(&states.new, root, old_roots.next())?);
+                    .push(walk.visit_new_tree(&states.new, root, old_roots.next())?);
             }
         }
         for pair in pairs {
             for root in roots(pair.old) {
-                pair.old_runs.push(walk.old_tree(&states.old, root)?);
+                pair.old_runs.push(walk.visit_old_tree(&states.old, root)?);
             }
         }
         Ok(())
@@ -146,7 +146,7 @@ impl<'a> TablePair<'a> {
     }
 
     fn rows_of_tree(&'a self, states: &'a States<'a>, tree: usize) -> (Rows<'a>, Rows<'a>) {
-        let rows = |pager, runs: &'a [Runs]| Rows {
+        let rows = |pager, runs: &'a [CellRanges]| Rows {
             pager,
             table: self.table,
             runs: runs.get(tree).unwrap_or(&NO_RUNS),

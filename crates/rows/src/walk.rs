@@ -1,13 +1,13 @@
-//! Finds the cells in which two states may differ, without reading what they share.
+//! Finds the B-tree cells that may differ between two database states, without reading unchanged subtrees.
 //!
-//! The map has the parent of each page in the old state. A page is never judged by its content alone: `DELETE` and `DROP` free pages
-//! without writing them, and a restore reuses them in the same way.
+//! Reading only the written pages is not enough: `DELETE` and `DROP` free pages without writing them, and a restore can bring them
+//! back unwritten. So a page map stores each page's parent in the old state.
 //!
 //! 1. [`Walk::mark`] marks each written page and its ancestors. If an overflow page is marked, the page with its cell counts as
 //!    written, because an update of equal length may write nothing else.
-//! 2. [`Walk::new_tree`] goes down from a root. A page that was in the same tree and is not written is *kept*, and only its marked
+//! 2. [`Walk::visit_new_tree`] goes down from a root. A page that was in the same tree and is not written is *kept*, and only its marked
 //!    children are visited. Any other page yields its cells, and all its children are visited.
-//! 3. [`Walk::old_tree`] does the same in the old state, once all new trees are walked. It skips exactly the kept pages.
+//! 3. [`Walk::visit_old_tree`] does the same in the old state, once all new trees are walked. It skips exactly the kept pages.
 //! 4. [`Walk::commit`] updates the map to the new state.
 //!
 //! No page is visited twice in a state, so a walk terminates even on corrupt pages.
@@ -47,7 +47,7 @@ pub(crate) struct PageMap {
 impl PageMap {
     /// Builds a partial map that suffices for a walk with these written pages: interior pages, and the written leaves. `roots` must
     /// include those of indexes. Returns `None` if a written page is an overflow page of a leaf that was not read.
-    pub(crate) fn around(
+    pub(crate) fn build_partial(
         pager: &Pager<'_>,
         roots: impl Iterator<Item = u32>,
         written: &[u32],
@@ -85,13 +85,13 @@ impl PageMap {
 
 /// A non-empty range of consecutive cells in one page.
 #[derive(Clone)]
-pub(crate) struct Run {
+pub(crate) struct CellRange {
     pub(crate) page: u32,
     pub(crate) cells: Range<u16>,
 }
 
 /// Ranges of cells, in B-tree order.
-pub(crate) type Runs = VecDeque<Run>;
+pub(crate) type CellRanges = VecDeque<CellRange>;
 
 /// A traversal that compares the page map's state with a new one. The map changes only on [`Walk::commit`].
 pub(crate) struct Walk<'m> {
@@ -114,7 +114,7 @@ struct Tree<'a> {
     /// Whether unwritten leaves are mapped without being read. They are recognized by depth, which all leaves share.
     skips_leaves: bool,
     leaf_depth: Option<usize>,
-    runs: Runs,
+    runs: CellRanges,
 }
 
 impl<'a> Tree<'a> {
@@ -125,7 +125,7 @@ impl<'a> Tree<'a> {
             old_root,
             skips_leaves: false,
             leaf_depth: None,
-            runs: Runs::new(),
+            runs: CellRanges::new(),
         }
     }
 }
@@ -173,19 +173,19 @@ impl<'m> Walk<'m> {
     }
 
     /// Returns the cells of a new tree that it does not share with the old tree at `old_root`.
-    pub(crate) fn new_tree(
+    pub(crate) fn visit_new_tree(
         &mut self,
         pager: &Pager<'_>,
         root: u32,
         old_root: Option<u32>,
-    ) -> Result<Runs> {
+    ) -> Result<CellRanges> {
         let mut tree = Tree::new(pager, IN_NEW, old_root);
         self.visit(&mut tree, root, root, 0)?;
         Ok(tree.runs)
     }
 
     /// Returns the cells of an old tree, except those in pages that a new tree shares.
-    pub(crate) fn old_tree(&mut self, pager: &Pager<'_>, root: u32) -> Result<Runs> {
+    pub(crate) fn visit_old_tree(&mut self, pager: &Pager<'_>, root: u32) -> Result<CellRanges> {
         let mut tree = Tree::new(pager, IN_OLD, None);
         self.visit(&mut tree, root, root, 0)?;
         Ok(tree.runs)
@@ -237,14 +237,14 @@ impl<'m> Walk<'m> {
             tree.leaf_depth = Some(depth);
             if node.cell_count > 0 {
                 let cells = 0..node.cell_count;
-                tree.runs.push_back(Run { page, cells });
+                tree.runs.push_back(CellRange { page, cells });
             }
         }
         for (index, child) in (0..).zip(node.children()) {
             self.visit(tree, child, page, depth + 1)?;
             if node.has_rows() && index < node.cell_count && !is_injected(Fault::ReadsOnlyLeaves) {
                 let cells = index..index + 1;
-                tree.runs.push_back(Run { page, cells });
+                tree.runs.push_back(CellRange { page, cells });
             }
         }
         Ok(())

@@ -43,12 +43,12 @@ pub const PORT_DEFAULT: u16 = 8787;
 /// The default region.
 pub const REGION_DEFAULT: &str = "ENAM";
 
-/// How much of its log a voter keeps. A simulation chooses small values, to reach rare paths often.
+/// How much of its Raft log a voter keeps. A simulation chooses small values, to reach rare paths often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogBounds {
-    /// The size of a segment, which is the unit in which the log is purged.
+    /// The size of a segment, which is the unit in which the Raft log is purged.
     pub segment_bytes: u64,
-    /// The number of log entries kept for a voter that was offline.
+    /// The number of Raft log entries kept so that a voter that was offline can catch up.
     pub entries_kept: u64,
     /// The bytes of log kept for a voter that is more than `entries_kept` behind.
     pub bytes_kept: u64,
@@ -89,7 +89,7 @@ impl Config {
             if let (Some(folder), Some(home)) = (&mut file.credentials, path.parent()) {
                 *folder = home.join(&*folder).components().collect();
             }
-            // `archive` can be a folder or a URL. Drop the file's value, so that a flag of either kind replaces it.
+            // The legacy `archive` maps to one of two settings. Drop the file's value if a flag overrides it, or both could be set.
             file.archive.take_if(|_| settings.archive.is_some());
             file.apply_to(&mut config);
         }
@@ -98,7 +98,7 @@ impl Config {
             credentials::fill_in_data_key(&mut config, of_systemd.as_ref());
         }
         if let Some(folder) = config.credentials.clone() {
-            credentials::fill_in(&mut config, &folder);
+            credentials::apply_defaults(&mut config, &folder);
         }
         config.validate(role)?;
         Ok(config)
@@ -127,7 +127,7 @@ impl Config {
         tidemark_host::os::memory_bytes().min(self.memory_bytes.unwrap_or(u64::MAX))
     }
 
-    /// Returns the budget's sizes: the defaults for this `machine`, adjusted by the settings.
+    /// Returns the node's resource limits: the defaults for this `machine`, adjusted by the settings.
     pub(crate) fn sizes(&self, machine: Sizes) -> Sizes {
         let spool_bytes = usize::try_from(self.spool_bytes).unwrap_or(usize::MAX);
         Sizes {

@@ -64,7 +64,7 @@ pub struct Identity {
 
 /// Where a new node's id comes from if none is given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum NewId {
+enum NodeIdSource {
     /// The node generates a random id.
     Random,
     /// The operator must give the id, since the other voters list it.
@@ -116,11 +116,11 @@ pub enum DataDirectoryError {
 impl DataDirectory {
     /// Opens the data directory of a configuration, and locks it against other processes.
     pub fn open(role: Role, config: &Config) -> Result<Self, DataDirectoryError> {
-        // The other voters would not have a random id in their list.
+        // If the voters are listed, this node's id must be one of them, so it cannot be random.
         let new_id = if config.voters.is_empty() {
-            NewId::Random
+            NodeIdSource::Random
         } else {
-            NewId::Required
+            NodeIdSource::Required
         };
         let mut opened = Self::open_as(
             &DiskPath::system(&config.data),
@@ -147,7 +147,7 @@ impl DataDirectory {
         role: Role,
         cluster: &str,
         node: Option<NodeId>,
-        new_id: NewId,
+        new_id: NodeIdSource,
         keys: Option<NodeKeys>,
         random: &dyn Random,
     ) -> Result<Self, DataDirectoryError> {
@@ -163,8 +163,8 @@ impl DataDirectory {
             file => {
                 let new = match (node, new_id) {
                     (Some(given), _) => given,
-                    (None, NewId::Random) => new_node_id(random),
-                    (None, NewId::Required) => {
+                    (None, NodeIdSource::Random) => new_node_id(random),
+                    (None, NodeIdSource::Required) => {
                         return Err(DataDirectoryError::NoId {
                             directory: directory.to_owned(),
                         });
@@ -249,13 +249,13 @@ impl DataDirectory {
 
 /// The data directory of a stopped node. Its lock keeps the node from starting.
 #[derive(Debug)]
-pub struct IdleDirectory {
+pub struct StoppedDirectory {
     identity: Identity,
     /// The locked file. Closing it releases the lock.
     _lock: DiskFile,
 }
 
-impl IdleDirectory {
+impl StoppedDirectory {
     /// Locks an existing data directory, and changes nothing in it.
     pub fn take(directory: &DiskPath) -> Result<Self, DataDirectoryError> {
         let lock = lock(directory, DiskPath::open)?;
@@ -360,7 +360,7 @@ mod tests {
             role,
             cluster,
             None,
-            NewId::Random,
+            NodeIdSource::Random,
             None,
             &SystemRandom,
         )
@@ -389,7 +389,7 @@ mod tests {
                 role,
                 "c",
                 node,
-                NewId::Required,
+                NodeIdSource::Required,
                 None,
                 random,
             )

@@ -23,7 +23,7 @@ mod telemetry;
 mod tls;
 
 pub use data_directory::encryption::{encrypt_new_directory, unlock_folder};
-pub use data_directory::{DataDirectory, DataDirectoryError, Identity, IdleDirectory};
+pub use data_directory::{DataDirectory, DataDirectoryError, Identity, StoppedDirectory};
 pub use node_keys::read_key_file;
 pub use run::{bind, run, run_in};
 pub use secrets::Secrets;

@@ -1,8 +1,7 @@
-//! Writes log lines to standard error, as text or JSON, and passes spans to a collector.
+//! Writes log lines to standard error, as text or JSON, and passes spans to an OpenTelemetry collector.
 //!
-//! A separate thread writes the lines, because standard error can block: a pipe may be full, or a disk busy. That must not stall
-//! the threads that answer requests and voters, or the leader would lose its lease. When 16,384 lines wait, further ones are
-//! dropped and counted.
+//! A separate thread writes the lines, because standard error can block: a pipe may be full, or a disk busy. Blocking a Tokio worker
+//! could delay Raft heartbeats and cost the leader its lease. When 16,384 lines are queued, further ones are dropped and counted.
 
 mod fields;
 mod targets;
@@ -26,7 +25,7 @@ use crate::telemetry::Telemetry;
 const RUST_LOG: &str = "RUST_LOG";
 /// Silences the consensus library unless a filter names it. It would log each step and each unanswered heartbeat, which fills a
 /// disk. Tidemark logs each failure itself, once and with its cause.
-const LIBRARIES: &str = "openraft=off";
+const LIBRARY_FILTER: &str = "openraft=off";
 /// The limit on queued log lines. They take a few megabytes.
 const LINES_MAX: usize = 16_384;
 /// The name of the thread that writes the lines.
@@ -92,11 +91,11 @@ pub fn start(
     Ok(Logging(guard))
 }
 
-/// Builds the filter for `text`. A level without a module does not apply to [`LIBRARIES`].
+/// Builds the filter for `text`. A level without a module does not apply to [`LIBRARY_FILTER`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     // The user's directives come last, because the later of two directives for one module wins.
     let directives = targets::with_moved_modules(text);
-    let filter = EnvFilter::try_new(format!("{LIBRARIES},{directives}"));
+    let filter = EnvFilter::try_new(format!("{LIBRARY_FILTER},{directives}"));
     filter.with_context(|| format!("log filter '{text}'"))
 }
 

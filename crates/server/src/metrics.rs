@@ -1,4 +1,4 @@
-//! The metrics that no part of a node owns: its clock, budget and resources, the engine's cache hits and misses, and dropped log lines.
+//! Node-wide metrics: the clock, resource limits and usage, SQLite cache hits and misses, and dropped log lines.
 
 use std::fmt::Error;
 use std::sync::Arc;

@@ -12,18 +12,18 @@ use tidemark_encryption::NodeKeys;
 use crate::config::Config;
 
 /// The timeout of the command that prints the keys.
-const COMMAND_WAIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit on the bytes read from the key command's output.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 
 /// Returns the keys that a configuration names, if it names any. Blocks.
 pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
     match (&config.data_key_file, &config.data_key_command) {
-        (Some(path), _) => check_outside(path, &config.data)
+        (Some(path), _) => check_key_outside_data_dir(path, &config.data)
             .and_then(|()| read_key_file(path))
             .context("data-key-file")
             .map(Some),
-        (None, Some(line)) => run(line, COMMAND_WAIT)
+        (None, Some(line)) => run(line, COMMAND_TIMEOUT)
             .context("data-key-command")
             .map(Some),
         (None, None) => Ok(None),
@@ -32,7 +32,7 @@ pub(crate) fn of(config: &Config) -> anyhow::Result<Option<NodeKeys>> {
 
 /// Fails if a key lies in the data directory. There it protects nothing, and the node might encrypt or remove it.
 #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
-fn check_outside(key: &Path, data: &Path) -> anyhow::Result<()> {
+fn check_key_outside_data_dir(key: &Path, data: &Path) -> anyhow::Result<()> {
     // Symlinks may lead into or out of the data directory, so check the real path of the key and of each parent folder.
     let named = std::path::absolute(key).context("find the current directory")?;
     let folders = named.ancestors().take_while(|it| !it.ends_with(".."));
@@ -119,7 +119,7 @@ mod tests {
             ("data.key", true),
             ("data/../data.key", true),
         ] {
-            let checked = check_outside(&home.join(key), &home.join("data"));
+            let checked = check_key_outside_data_dir(&home.join(key), &home.join("data"));
             assert_eq!(checked.is_ok(), is_apart, "{key}");
         }
     }
@@ -127,12 +127,12 @@ mod tests {
     #[test]
     fn command_gives_keys_only_if_it_ends_well_and_in_time() {
         let key = "7".repeat(64);
-        let keys = run(&format!("echo {key}"), COMMAND_WAIT).expect("a key");
+        let keys = run(&format!("echo {key}"), COMMAND_TIMEOUT).expect("a key");
         let expected = parse(key.as_bytes()).expect("a key");
         assert_eq!(keys.fingerprint(), expected.fingerprint());
         for (line, wait, cause) in [
-            (format!("echo {key}; exit 3"), COMMAND_WAIT, "status: 3"),
-            ("echo denied".to_owned(), COMMAND_WAIT, "line 1 has 6"),
+            (format!("echo {key}; exit 3"), COMMAND_TIMEOUT, "status: 3"),
+            ("echo denied".to_owned(), COMMAND_TIMEOUT, "line 1 has 6"),
             ("exec sleep 600".to_owned(), Duration::ZERO, "did not end"),
         ] {
             let error = format!("{:#}", run(&line, wait).expect_err("no key"));

@@ -27,8 +27,8 @@ use crate::tls::Tls;
 
 /// Binds a listener. The error names the address.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    // With Tokio's backlog of 128, one client's burst makes the kernel drop the connections of other clients and of nodes. Each
-    // then waits a second to try again, which is longer than a heartbeat or a forwarded write may wait.
+    // Tokio's default backlog of 128 overflows in a burst of connections. A dropped connection is retried only after a second, by
+    // which time a Raft heartbeat or a forwarded write has timed out.
     const BACKLOG: u32 = 4096;
 
     let listen = || {
@@ -66,7 +66,7 @@ pub fn run_in(
         let secrets = Secrets::open(&config)?;
         if let Some(encryption) = directory.encryption.clone() {
             let (stop, own) = (stop.clone(), directory.identity().incarnation);
-            let complete = move || encryption.complete(own, || !stop.is_cancelled());
+            let complete = move || encryption.encrypt_remaining(own, || !stop.is_cancelled());
             if !tokio::task::spawn_blocking(complete).await?? {
                 return Ok(());
             }
@@ -82,7 +82,7 @@ pub fn run_in(
         let disk = directory.path().space().context("measure the disk")?;
         let machine = Sizes::within(memory, handles, cores).on_disk(disk);
         let budget = Budget::new(config.sizes(machine));
-        budget.keep_within(memory, resident_bytes);
+        budget.limit_memory(memory, resident_bytes);
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
@@ -116,7 +116,11 @@ pub fn run_in(
         directory.wait_for_space_until(stop.clone());
         let follow_keys = async {
             match &directory.encryption {
-                Some(encryption) => encryption.follow(config.data_key_file.as_deref()).await,
+                Some(encryption) => {
+                    encryption
+                        .watch_key_file(config.data_key_file.as_deref())
+                        .await
+                }
                 None => std::future::pending().await,
             }
         };

@@ -31,7 +31,7 @@ use crate::secrets::Secrets;
 const AUDIT: &str = "audit";
 /// The folder of the databases' usage, in the data directory.
 const USAGE: &str = "usage";
-/// The folder of the keys of apps' issuers, in the data directory.
+/// The folder in the data directory for the public keys that verify end users' tokens.
 const APP_KEYS: &str = "app-keys";
 
 /// Everything that a node starts from.
@@ -103,7 +103,7 @@ impl Server {
                         &clock,
                         registry,
                     )?;
-                    let router = setup.with_children(router, &replica);
+                    let router = setup.add_replication_route(router, &replica);
                     (RunningNode::Replica(replica), clock, router)
                 }
             };
@@ -139,9 +139,9 @@ impl Server {
 
     /// Serves requests until `stop` is cancelled or the node fails.
     ///
-    /// To stop, a leader first hands over, and the gateway forwards the requests that arrive meanwhile. Then the gateway
-    /// finishes the requests in flight, and the node makes everything durable. A node that failed is not stopped: its next
-    /// start recovers from the files.
+    /// To stop, a leader first transfers Raft leadership, and the gateway forwards the requests that arrive meanwhile. Then the
+    /// gateway finishes the requests in flight, and the node makes everything durable. After a failure, this graceful shutdown is
+    /// skipped: its next start recovers from the files.
     pub async fn serve(self, listener: impl Listen, stop: CancellationToken) -> anyhow::Result<()> {
         let close = CancellationToken::new();
         let retire = async {
@@ -155,7 +155,7 @@ impl Server {
         // Only a replica follows the machine's clock here. A voter compares its clock with those of the other voters.
         let is_replica = matches!(self.node, RunningNode::Replica(_));
         tokio::select! {
-            () = self.clock.follow_machine(), if is_replica => unreachable!("it runs for ever"),
+            () = self.clock.follow_wall_clock(), if is_replica => unreachable!("it runs for ever"),
             () = tidemark_gateway::serve(listener, self.router, close.clone(), self.bounds) => {}
             () = retire => unreachable!("pending for ever"),
             error = self.node.failed() => return Err(error),
@@ -237,7 +237,7 @@ impl Setup<'_> {
             node_certificates: config.node_certificates == NodeCertificates::Required,
             databases: config.databases(),
             persist_every_bytes: config.checkpoint_every_bytes,
-            // The log is purged in whole segments, and keeps a few for reuse.
+            // Keep segments small relative to the disk: the Raft log is purged in whole segments, and keeps a few for reuse.
             log_segment_bytes: (config.checkpoint_every_bytes / 4)
                 .min(self.data().space()?.all / 128)
                 .clamp(1 << 20, 64 << 20),
@@ -380,10 +380,12 @@ impl Setup<'_> {
         ))
     }
 
-    /// Adds the route that feeds child replicas. It is left out with client tokens but no node secret, as it would expose all data.
-    fn with_children(&self, router: Dispatch, replica: &Replica) -> Dispatch {
+    /// Adds the replication route for child replicas. If clients need tokens but nodes have no secret, the route is omitted, because
+    /// it would expose all data without authentication.
+    fn add_replication_route(&self, router: Dispatch, replica: &Replica) -> Dispatch {
         let config = self.config;
-        if !(config.has_cluster_secret() || config.has_replica_secret() || config.is_open()) {
+        if !(config.has_cluster_secret() || config.has_replica_secret() || config.needs_no_token())
+        {
             return router;
         }
         router.merge(if config.node_certificates == NodeCertificates::Required {

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 /// The exit code after a second signal: 128 plus SIGINT, as in shells.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 /// How long to wait for the last log line to be written.
-const LINE_WRITTEN_WAIT: Duration = Duration::from_millis(20);
+const LOG_FLUSH_DELAY: Duration = Duration::from_millis(20);
 
 /// A token that is cancelled by the first SIGTERM or SIGINT. A second one ends the process at once.
 pub fn stop_token() -> io::Result<CancellationToken> {
@@ -28,7 +28,7 @@ pub fn stop_token() -> io::Result<CancellationToken> {
                     signal = name,
                     "told twice to stop: not waiting for requests in flight"
                 );
-                tokio::time::sleep(LINE_WRITTEN_WAIT).await;
+                tokio::time::sleep(LOG_FLUSH_DELAY).await;
                 std::process::exit(EXIT_SECOND_SIGNAL);
             }
             tracing::info!(signal = name, "stopping");

@@ -30,11 +30,11 @@ const QUEUE_MAX: usize = 8192;
 /// Spans sent at a time: a few hundred KiB.
 const BATCH_MAX: usize = 1024;
 /// How long a span waits for a batch to fill.
-const BATCH_WAIT: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long a collector may take to accept a batch.
-const EXPORT_WAIT_MAX: Duration = Duration::from_secs(5);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the process waits for the last spans when it ends.
-const FLUSH_WAIT_MAX: Duration = Duration::from_secs(3);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The exporter of a node's spans.
 #[derive(Debug)]
@@ -43,8 +43,8 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Starts the exporter, if a collector is configured. From then on the node reads and sends `traceparent`. This must be
-    /// called within the runtime.
+    /// Starts the exporter, if a collector is configured. From then on the node reads and sends `traceparent`. This must be called
+    /// within a Tokio runtime.
     pub fn open(config: &Config, identity: &Identity) -> anyhow::Result<Option<Self>> {
         let Some(endpoint) = &config.otlp_endpoint else {
             return Ok(None);
@@ -52,13 +52,13 @@ impl Telemetry {
         let client = reqwest::Client::builder()
             .no_proxy()
             .tls_backend_preconfigured(Trust::system().client_config())
-            .timeout(EXPORT_WAIT_MAX)
+            .timeout(EXPORT_TIMEOUT)
             .build()
             .context("make a client of the collector")?;
         let exporter = SpanExporter::builder()
             .with_http()
             .with_endpoint(format!("{}{PATH}", endpoint.trim_end_matches('/')))
-            .with_timeout(EXPORT_WAIT_MAX)
+            .with_timeout(EXPORT_TIMEOUT)
             .with_http_client(CollectorClient {
                 client,
                 runtime: Handle::current(),
@@ -69,7 +69,7 @@ impl Telemetry {
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(QUEUE_MAX)
             .with_max_export_batch_size(BATCH_MAX)
-            .with_scheduled_delay(BATCH_WAIT)
+            .with_scheduled_delay(BATCH_DELAY)
             .build();
         let batches = BatchSpanProcessor::builder(exporter).with_batch_config(batches);
         let resource = Resource::builder()
@@ -103,7 +103,7 @@ impl Telemetry {
 
     /// Sends the remaining spans, within a deadline.
     pub async fn close(self) {
-        let closing = spawn_blocking(move || self.provider.shutdown_with_timeout(FLUSH_WAIT_MAX));
+        let closing = spawn_blocking(move || self.provider.shutdown_with_timeout(FLUSH_TIMEOUT));
         match closing.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the last spans are lost"),
@@ -112,7 +112,7 @@ impl Telemetry {
     }
 }
 
-/// Sends batches to the collector. The exporter's thread has no runtime, so the requests run on the node's.
+/// Sends span batches to the collector. Requests are spawned on the node's Tokio runtime, as the exporter's thread has none.
 #[derive(Debug)]
 struct CollectorClient {
     client: reqwest::Client,

@@ -6,15 +6,16 @@
 //! ```
 //!
 //! A database has one *decoder* for each format that is in use. It turns each transaction into an *entry* of encoded changes, and
-//! puts that into a *buffer* which all consumers share. A consumer is only a cursor. If the buffer lacks the entry that follows it, a
+//! puts that into a *buffer* which all consumers share. A *consumer* is one client's cursor. If the buffer lacks its next entry, a
 //! *catch-up* task builds that entry from the history, with the same code. It also builds snapshots and net changes. A replay of all
-//! tables also fills the buffer, because after a restart or a jump all consumers lack the same entries.
+//! tables also fills the buffer, because after a restart or a *jump* (the local copy skipped transactions) all consumers lack the
+//! same entries.
 //!
-//! - **No gaps, no duplicates.** A consumer takes only an entry whose base is its own position, checksum included. An entry depends
-//!   on its two states alone, so a count within it means the same at every node.
+//! - **No gaps, no duplicates.** A consumer takes only an entry that starts at the consumer's position, checksum included. An entry
+//!   depends on its two states alone, so an offset into it is valid on every node.
 //! - **A slow consumer blocks nothing.** The owner connection never waits for the decoder, and the decoder never for a consumer.
 //!   Whatever does not fit is dropped, which leaves a gap in the buffer. A jump of the copy leaves one too.
-//! - **No view is held while a consumer reads.** Large entries and snapshots are written to a file first. That file has no
+//! - **No SQLite snapshot is held while a consumer reads.** Large entries and snapshots are written to a file first. That file has no
 //!   name, so a crash leaves nothing behind.
 //! - **What this node cannot serve is forwarded.** Only the leader rejects a cursor as too old.
 

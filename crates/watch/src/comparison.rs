@@ -27,8 +27,7 @@ pub enum CompareError {
     Decode(#[from] tidemark_rows::Error),
 }
 
-/// Returns the position of `present`, and what differs there from `past`, whose pages have these hashes. It fails when the deadline
-/// passes or `is_wanted` returns false.
+/// Returns the position of `present`, and its differences from `past`. Fails when the deadline passes or `is_wanted` returns false.
 pub fn differences(
     present: &Arc<Database>,
     (past, past_hashes): (&Arc<Database>, &[u64]),

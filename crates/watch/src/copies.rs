@@ -102,7 +102,7 @@ pub(crate) enum Admission {
 }
 
 impl dyn Copies {
-    /// Waits until the copy meets a contract, with the checks and the errors of any read by bookmark.
+    /// Waits until the local copy meets a read's consistency requirements, with the same checks and errors as an ordinary read.
     pub(crate) async fn admit(
         &self,
         database: DatabaseId,

@@ -1,13 +1,13 @@
-//! Watched queries: one table of answers serves reads with an ETag, long polls and live queries.
+//! Watched queries: one cache of query results (*answers*) serves reads with an ETag, long polls and live queries.
 //!
-//! An answer depends on the pages that its query read. Pages decide when the query runs again, and the ETag decides whether a client
-//! is notified.
+//! A query is rerun when a write changes a page that it read. A client is notified only if the rerun changes the answer's ETag.
 //!
 //! 1. The first request for a database adds a listener and a task ([`database`]). Both end when no answer is cached any more.
-//! 2. A query runs on a view, which reports its pages ([`run`]). The [`table`] caches the answer, with the positions at which it is valid.
+//! 2. A query runs on a view (a read snapshot), which records the pages read ([`run`]). The [`table`] caches the answer, with the
+//!    positions at which it is valid.
 //! 3. Before readers see a write, the listener invalidates the answers that depend on its pages ([`invalidation`]). If it finds none, it
 //!    wakes no task.
-//! 4. A [`read`] takes a cached answer that meets its contract. Otherwise identical reads share one run.
+//! 4. A [`read`] takes a cached answer if it is recent enough. Otherwise identical reads share one run.
 //! 5. A [`round`] runs the live queries that were invalidated, all on one view, and then publishes their answers atomically.
 //! 6. A [`socket`] compares the published ETags with those that it has sent. So a slow client has no queue.
 

@@ -13,10 +13,10 @@ use super::CatalogueView;
 use super::pending_branch::is_pending;
 use crate::failures::{not_leading, read_failure};
 
-/// How long a request for a branch's size waits until the branch has its pages.
-const SIZE_WAIT: Duration = Duration::from_secs(10);
+/// How long a request for the size of a new branch waits for the branch's pages to be copied.
+const BRANCH_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a listing waits for this node's view of the catalogue to reach the position sent to replicas.
-const SHIPPED_WAIT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Describes a database from the catalogue alone, as if it were empty.
 pub(crate) fn describe(
@@ -55,10 +55,10 @@ impl CatalogueView {
         let handle = self.databases.handle(database).await?;
         let feed = &self.databases.context.feed;
         let shipped = feed.newest(LocalId::CATALOGUE).ok_or_else(not_leading)?;
-        // A parent replica may load a catalogue edit before this node does, and its children then request the new entry at once.
+        // Wait for the catalogue view to catch up: replicas may see a new entry first, and request its listing at once.
         let mut position = self.position.subscribe();
         let is_read = position.wait_for(|at| at.is_some_and(|at| at.reached(&shipped)));
-        drop(Deadline::after(SHIPPED_WAIT).timeout(is_read).await);
+        drop(Deadline::after(CATCH_UP_TIMEOUT).timeout(is_read).await);
         let catalogue = self.require()?;
         Ok(Listing {
             cluster: catalogue.cluster(),
@@ -81,7 +81,7 @@ impl CatalogueView {
         let local = catalogue.local(info.uuid);
         let handle = self.databases.handle_as(local, Some(info.uuid)).await?;
         if is_pending(catalogue, &handle) {
-            self.wait_filled(&handle, Deadline::after(SIZE_WAIT))
+            self.wait_filled(&handle, Deadline::after(BRANCH_FILL_TIMEOUT))
                 .await?;
         }
         info.file_size = handle.database().file_size();

@@ -58,7 +58,7 @@ pub(crate) struct CatalogueView {
     archive: Option<Arc<Archive>>,
     manifest: ManifestFile,
     /// Set once the manifest records that the cluster has several cells.
-    marked: OnceCell<()>,
+    manifest_marked: OnceCell<()>,
     /// The catalogue position last read. Locked during a refresh, so that an older state never replaces a newer one.
     refreshing: tokio::sync::Mutex<Option<Position>>,
 }
@@ -85,7 +85,7 @@ impl CatalogueView {
             shipper,
             archive,
             manifest,
-            marked: OnceCell::new(),
+            manifest_marked: OnceCell::new(),
             refreshing: tokio::sync::Mutex::default(),
         })
     }
@@ -136,7 +136,7 @@ impl CatalogueView {
         written.map_err(answers::reword)
     }
 
-    /// Reads the catalogue after a write. If that fails, the write is still committed, and a retry with its id finds it.
+    /// Refreshes the view after a committed write. A failure is reported as an unknown outcome, so a retry must reuse its id.
     pub(crate) async fn refresh_after_write(&self) -> Result<(), Failure> {
         let refreshed = self.refresh().await;
         refreshed.map_err(|error| Failure::new(FailureKind::Unknown, error.to_string()))
@@ -190,8 +190,8 @@ impl CatalogueView {
         let mut unlisted = Vec::from_iter(installed);
         unlisted.retain(|id| *id != LocalId::CATALOGUE && new.get(*id).is_none());
         unlisted.sort_unstable();
-        // Remove unlisted databases only if the local catalogue matches the log. If it is behind, it may not list them yet. If it is
-        // ahead, the history may still lack their last transactions.
+        // Remove unlisted databases only if the local catalogue matches the Raft log. If it is behind, it may not list them yet. If
+        // it is ahead, the history may still lack their last transactions.
         if handle.newest().is_none_or(|logged| logged == position) {
             for database in unlisted {
                 self.databases.remove(database);
@@ -206,7 +206,9 @@ impl CatalogueView {
         self.position
             .send_if_modified(|known| known.replace(position) != Some(position));
         if new.cells().is_some() {
-            self.marked.get_or_try_init(|| self.require_cells()).await?;
+            self.manifest_marked
+                .get_or_try_init(|| self.require_cells())
+                .await?;
         }
         Ok(())
     }
@@ -214,8 +216,8 @@ impl CatalogueView {
     /// Marks the manifest so that releases without support for cells refuse to open the data directory.
     async fn require_cells(&self) -> Result<(), PrimaryError> {
         let (file, context) = (self.manifest.clone(), &self.databases.context);
-        let marked = context.on_sql_thread(move || file.require_cells()).await;
-        marked
+        let manifest_marked = context.on_sql_thread(move || file.require_cells()).await;
+        manifest_marked
             .map_err(PrimaryError::catalogue)?
             .map_err(PrimaryError::Manifest)
     }
@@ -223,9 +225,7 @@ impl CatalogueView {
     /// Publishes a newer state of the catalogue.
     fn adopt(&self, reading: CatalogueReading) -> CatalogueUpdate {
         let mut current = self.databases.context.catalogue.write();
-        let restricted = current
-            .as_ref()
-            .map(|it| it.with_other_restrictions(&reading));
+        let restricted = current.as_ref().map(|it| it.changed_restrictions(&reading));
         let restricted = restricted.unwrap_or_default();
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
@@ -332,9 +332,9 @@ pub(crate) fn read_deletions(
     reader.finish().map_err(PrimaryError::catalogue)
 }
 
-/// Whether the table `replicas` is known to have this replica. A table that is missing or unreadable does not.
+/// Whether the catalogue's `replicas` table lists `node`. Returns false if the table is missing or unreadable.
 ///
-/// It reads on the caller's thread, so that a replica can connect while tenants keep all SQL threads busy.
+/// Reads on the caller's thread, so that a replica can connect while all SQL threads are busy.
 pub(crate) async fn has_replica(databases: &Arc<Databases>, node: NodeId) -> bool {
     let select = replicas::find(node);
     let catalogue = databases.handle(LocalId::CATALOGUE).await;

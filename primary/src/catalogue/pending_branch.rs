@@ -1,4 +1,4 @@
-//! A branch is *pending* while the catalogue lists it and its files lack its content. Requests wait for it here.
+//! Makes requests wait for a *pending* branch: a new database that the catalogue lists, but whose pages are not copied yet.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Connects this voter to the crates that work between cells.
+//! Implements the traits through which the `cells` and `moves` crates use this voter.
 
 pub(crate) mod moves;
 pub(crate) mod operations;

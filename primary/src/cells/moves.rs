@@ -56,7 +56,7 @@ impl MovableCopies for VoterCopies {
         WriterHold::take(self.handle(database).await?, term).await
     }
 
-    /// Proposes the record directly. The database's writer then applies it as if another leader had written it.
+    /// Proposes a transaction to Raft, bypassing the database's writer, which applies it later as a follower would.
     async fn commit(&self, term: Term, record: Transaction, is_last: bool) -> Result<(), Failure> {
         let (context, bytes) = (&self.history.databases.context, record.encoded().len());
         if self.history.consensus.is_interleaved(bytes) {

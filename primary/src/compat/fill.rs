@@ -1,8 +1,7 @@
-//! The leader writes the first transaction of every pending branch.
+//! Completes pending branches: databases that an earlier release listed in the catalogue before copying their pages.
 //!
-//! It does not matter which leader created the branch. The catalogue names its origin, and an empty copy shows that the
-//! content is missing. Every try leads to the same position, and the state machine takes only the first that is
-//! committed.
+//! The leader reads the branch's origin (the source database and position) from the history, and commits it as the branch's first
+//! transaction. Any leader can retry this safely: every try produces the same state, and only the first to commit is applied.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -27,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a pause is interrupted to check whether the branch still needs its content.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Timeout for a leadership transfer.
-const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that writes the initial content of one pending branch, during one term.
 struct Fill<'p> {
@@ -144,16 +143,16 @@ impl Fill<'_> {
         let catalogue = leader.catalogue.require()?;
         let content = leader.history.build(&catalogue, database, position).await;
         let content = content.map_err(FillError::NoOrigin)?;
-        self.note_members(&catalogue)?;
+        self.mark_members_capable(&catalogue)?;
         drop(catalogue);
         let deadline = commit_deadline(Deadline::after(LONG_WORK_MAX), content.hashes().len());
         handle.fill(content.into(), leader.term, deadline).await?;
         Ok(())
     }
 
-    /// Records in consensus that the members which confirmed the branch's origin support transactions of any size. One of them, such
-    /// as the previous leader, may be down now and unable to report that itself.
-    fn note_members(&self, catalogue: &Catalogue) -> Result<(), Failure> {
+    /// Marks the members that joined before the branch was created as supporting transactions of any size. They proved that by
+    /// confirming its origin, and may now be down and unable to report it.
+    fn mark_members_capable(&self, catalogue: &Catalogue) -> Result<(), Failure> {
         let entry = catalogue.get(self.branch);
         let entry = entry.ok_or_else(|| Failure::no_database(self.branch.uuid_if_first()))?;
         let consensus = &self.leader.consensus;
@@ -172,7 +171,7 @@ impl Fill<'_> {
         if self.may_hand_over
             && let Some(voter) = leader.history.voter_that_keeps(self.origin).await
         {
-            let transferred = leader.consensus.transfer(Some(voter), HAND_OVER_WAIT);
+            let transferred = leader.consensus.transfer(Some(voter), TRANSFER_TIMEOUT);
             match transferred.await {
                 Ok(_) => self.may_hand_over = false,
                 Err(error) => tracing::warn!(%voter, %error, "a voter did not take over"),

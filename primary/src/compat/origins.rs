@@ -1,7 +1,7 @@
-//! Asks whether the members of the cell could complete a pending branch: `POST /tidemark/v1/cell/origins`.
+//! `POST /tidemark/v1/cell/origins`: checks whether a member still has the past state from which a branch was created.
 //!
-//! The request's body is the [`Origin`] as text. A member answers 204 if its history has that state. It then keeps the state until
-//! the catalogue has had time to list the branch. Only leaders of the second 0.1.0 rely on that. The first 0.1.0 lacks this route.
+//! The body is the [`Origin`] as text. A member responds 204 if its history has that state, and pins it until the catalogue has had
+//! time to list the branch. Of the two releases numbered 0.1.0, the first lacks this route, and only the second needs the pin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::history::{BODY_BYTES_MAX, PastStates};
 
 const ORIGINS_PATH: &str = "/tidemark/v1/cell/origins";
 /// Time for a member to answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl PastStates {
     /// Returns another voter whose history retains `origin`, if any.
@@ -49,7 +49,7 @@ impl PastStates {
 
     async fn ask_to_keep(&self, member: &MemberStatus, origin: Origin) -> Result<(), String> {
         let request = self.request_to(member, ORIGINS_PATH, origin.to_string().into());
-        let answer = request.exchange(ANSWER_WAIT, BODY_BYTES_MAX);
+        let answer = request.exchange(RESPONSE_TIMEOUT, BODY_BYTES_MAX);
         let answer = answer.await.map_err(|error| error.to_string())?;
         match answer.status() {
             StatusCode::NO_CONTENT => Ok(()),
@@ -65,16 +65,16 @@ impl PastStates {
 }
 
 pub(crate) fn origin_routes(history: Arc<PastStates>) -> Router {
-    let routes = Router::new().route(ORIGINS_PATH, post(keep));
+    let routes = Router::new().route(ORIGINS_PATH, post(serve_pin));
     routes.with_state(history)
 }
 
-async fn keep(State(history): State<Arc<PastStates>>, request: Request) -> Response {
+async fn serve_pin(State(history): State<Arc<PastStates>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if let Some(refusal) = history.rpc.refuse(&head.headers) {
         return refusal;
     }
-    let kept = timeout(ANSWER_WAIT, async {
+    let kept = timeout(RESPONSE_TIMEOUT, async {
         let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
         let origin = body.and_then(|body| Origin::parse(std::str::from_utf8(&body).ok()?));
         let malformed = || Failure::bad_request("the body names no state");

@@ -42,14 +42,14 @@ pub use self::error::DatabasesError;
 pub(crate) use self::install::fuzzing;
 
 /// How long a replacement or a removal waits for readers, which have their own deadlines.
-const READERS_WAIT: Duration = Duration::from_secs(120);
+const READERS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two checks whether a database's files are closed.
-const CLOSE_CHECK: Duration = Duration::from_millis(1);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of locks under which files are opened and closed. Databases that share one wait for each other.
 const OPEN_LOCKS: usize = 64;
 
 #[derive(Clone, Debug)]
-enum Slot {
+enum DatabaseState {
     Open(Arc<DatabaseHandle>),
     /// The files are closed or closing. A database that was never written to has none yet.
     Asleep(Asleep),
@@ -57,16 +57,16 @@ enum Slot {
 
 #[derive(Clone, Debug)]
 struct Asleep {
-    /// The position that is durable in the files. Later commits are in the log, whose replay opens the database.
+    /// The position that is durable in the files. Later commits are in the Raft log, whose replay opens the database.
     durable: Position,
-    /// Whether this process closed the files. If so, replaying the log cannot repair them.
+    /// Whether this process had the files open before. If so, the Raft log replay at startup can no longer repair them.
     was_open: bool,
     proposed: HighestProposed,
 }
 
 /// The state of each database, looked up by every request. A fast hash is safe because clients do not choose the ids. Its seed is
 /// fixed, so that simulations are deterministic.
-type Slots = HashMap<LocalId, Slot, foldhash::fast::FixedState>;
+type DatabaseStates = HashMap<LocalId, DatabaseState, foldhash::fast::FixedState>;
 
 /// The databases of a node.
 #[derive(Debug)]
@@ -75,9 +75,9 @@ pub(crate) struct Databases {
     options: Options,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) context: Arc<PipelineContext>,
-    /// This is set before the log is replayed, if the voter keeps a history.
+    /// The store of past states, if the history is enabled. Set before the Raft log is replayed.
     pub(crate) archive: OnceLock<Arc<Archive>>,
-    slots: RwLock<Slots>,
+    slots: RwLock<DatabaseStates>,
     /// Databases that were deleted since this process started, or whose removal it finished.
     gone: RwLock<HashSet<LocalId>>,
     /// Databases whose files are being replaced.
@@ -167,7 +167,7 @@ impl Databases {
         let mut slots = self.slots.write();
         slots.entry(database).or_insert_with(|| {
             self.context.feed.begin(database, durable);
-            Slot::Asleep(Asleep {
+            DatabaseState::Asleep(Asleep {
                 durable,
                 was_open: false,
                 proposed: HighestProposed::default(),
@@ -175,7 +175,7 @@ impl Databases {
         });
     }
 
-    /// Whether the database is registered, open or asleep.
+    /// Whether the database is registered, whether open or closed.
     pub(crate) fn has(&self, database: LocalId) -> bool {
         self.slots.read().contains_key(&database)
     }
@@ -190,16 +190,16 @@ impl Databases {
     /// Like [`Databases::get`], without marking the database as recently used.
     pub(crate) fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         match self.slots.read().get(&database)? {
-            Slot::Open(handle) => Some(Arc::clone(handle)),
-            Slot::Asleep(_) => None,
+            DatabaseState::Open(handle) => Some(Arc::clone(handle)),
+            DatabaseState::Asleep(_) => None,
         }
     }
 
     /// The applied position. It is `None` if the database is not here, or its files are damaged.
     pub(crate) fn position(&self, database: LocalId) -> Option<Position> {
         match self.slots.read().get(&database)? {
-            Slot::Open(handle) => handle.database().position(),
-            Slot::Asleep(slot) => Some(slot.durable),
+            DatabaseState::Open(handle) => handle.database().position(),
+            DatabaseState::Asleep(slot) => Some(slot.durable),
         }
     }
 
@@ -221,22 +221,22 @@ impl Databases {
 
     /// The open databases.
     pub(crate) fn all(&self) -> Vec<Arc<DatabaseHandle>> {
-        let open = |slot: &Slot| match slot {
-            Slot::Open(handle) => Some(Arc::clone(handle)),
-            Slot::Asleep(_) => None,
+        let open = |slot: &DatabaseState| match slot {
+            DatabaseState::Open(handle) => Some(Arc::clone(handle)),
+            DatabaseState::Asleep(_) => None,
         };
         self.slots.read().values().filter_map(open).collect()
     }
 
     /// Returns the open databases and the positions of the closed ones, read atomically.
-    pub(crate) fn all_and_asleep(&self) -> (Vec<Arc<DatabaseHandle>>, HashMap<LocalId, Position>) {
+    pub(crate) fn open_and_closed(&self) -> (Vec<Arc<DatabaseHandle>>, HashMap<LocalId, Position>) {
         let slots = self.slots.read();
         let mut handles = Vec::new();
         let mut asleep = HashMap::new();
         for (database, slot) in &*slots {
             match slot {
-                Slot::Open(handle) => handles.push(Arc::clone(handle)),
-                Slot::Asleep(slot) => drop(asleep.insert(*database, slot.durable)),
+                DatabaseState::Open(handle) => handles.push(Arc::clone(handle)),
+                DatabaseState::Asleep(slot) => drop(asleep.insert(*database, slot.durable)),
             }
         }
         (handles, asleep)
@@ -268,7 +268,7 @@ impl Databases {
         self.handle_as(database, None)
     }
 
-    /// Like [`Self::handle`]. Failures name the database by `uuid`, and so do all later ones of the handle.
+    /// Like [`Self::handle`], and sets `uuid` as the name of the database in error messages from now on.
     pub(crate) async fn handle_as(
         self: &Arc<Self>,
         database: LocalId,
@@ -280,7 +280,7 @@ impl Databases {
                 let files = self
                     .reserve_files(database)
                     .await
-                    .or_else(|| self.budget().try_reserve_last_to_open(Holder::of(database)));
+                    .or_else(|| self.budget().try_reserve_last_handles(Holder::of(database)));
                 if files.is_none() && self.peek(database).is_none() {
                     let text = "this node has no file handles or no memory to open the database: try again, or raise its limit of open files";
                     return Err(Failure::overloaded(text));
@@ -321,8 +321,8 @@ impl Databases {
         self.publish(handle)
     }
 
-    /// Marks a database that was just opened as damaged if its files lack `committed`. Content at an unknown position is left for the
-    /// log replay to fix, unless this process had the files open before.
+    /// Marks a newly opened database as damaged if its files are behind `committed`. Files at an unknown position are tolerated on
+    /// their first opening, because replaying the Raft log may fix them.
     fn check_reached(&self, handle: &DatabaseHandle, committed: Position, was_open: bool) {
         let found = handle.database().position();
         if found.is_some_and(|found| found.reached(&committed)) {
@@ -337,7 +337,7 @@ impl Databases {
         }
     }
 
-    /// Makes a handle available, unless the database was deleted meanwhile. That deletion found no handle to mark.
+    /// Registers an opened handle. If the database was deleted while it was being opened, marks the handle as deleted and fails.
     fn publish(&self, handle: Arc<DatabaseHandle>) -> Result<Arc<DatabaseHandle>, DatabasesError> {
         let database = handle.id();
         let mut slots = self.slots.write();
@@ -346,7 +346,7 @@ impl Databases {
             handle.mark_deleted();
             return Err(DatabasesError::Gone { database });
         }
-        slots.insert(database, Slot::Open(Arc::clone(&handle)));
+        slots.insert(database, DatabaseState::Open(Arc::clone(&handle)));
         Ok(handle)
     }
 
@@ -386,8 +386,8 @@ impl Databases {
     pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
         // Do not hold the handle across the await: that would keep the files from closing.
         let persisted = match self.slots.read().get(&database) {
-            Some(Slot::Open(handle)) => handle.persist(),
-            Some(Slot::Asleep(asleep)) => return Ok(Some(asleep.durable)),
+            Some(DatabaseState::Open(handle)) => handle.persist(),
+            Some(DatabaseState::Asleep(asleep)) => return Ok(Some(asleep.durable)),
             None => return Ok(None),
         };
         persisted.await.map(Some)
@@ -395,8 +395,8 @@ impl Databases {
 
     fn asleep(&self, database: LocalId) -> Option<Asleep> {
         match self.slots.read().get(&database)? {
-            Slot::Asleep(asleep) => Some(asleep.clone()),
-            Slot::Open(_) => None,
+            DatabaseState::Asleep(asleep) => Some(asleep.clone()),
+            DatabaseState::Open(_) => None,
         }
     }
 
@@ -423,7 +423,9 @@ impl Databases {
             drop(open_lock.lock().await);
         }
         let slots = std::mem::take(&mut *self.slots.write());
-        let open = slots.iter().filter(|it| matches!(it.1, Slot::Open(_)));
+        let open = slots
+            .iter()
+            .filter(|it| matches!(it.1, DatabaseState::Open(_)));
         let open: Vec<_> = open.map(|(id, _)| self.directory(*id)).collect();
         drop(slots);
         let removed = poll_until(limit, || self.removing.lock().is_empty());
@@ -481,8 +483,8 @@ fn open(
     handle.map_err(io_error("read", directory))
 }
 
-/// Sets aside files that are too damaged to open, so that the database opens at no position and is repaired. Otherwise
-/// returns the `error`. A node that is starting refuses them instead, and leaves the decision to its operator.
+/// Quarantines files that are too corrupt to open, so that the database can be reopened and repaired. Returns `error` if no repair is
+/// possible, or during startup, when the operator must decide.
 fn set_aside(
     directory: &DiskPath,
     error: DatabasesError,

@@ -1,16 +1,16 @@
 //! Removes the files of a deleted database once they are no longer open.
 //!
-//! A writer whose files vanish cannot tell that from a broken disk, and would shut down the node. So a task of its own removes a
-//! database in this order:
+//! Removing open files would look like a disk failure to the writer, and shut down the node. So a background task removes a database
+//! in this order:
 //!
 //! 1. It marks the database, so that it is not opened again and no peer's copy is fetched.
-//! 2. It syncs the database's history. A replay skips a removed database, and an undeletion needs its last transactions.
+//! 2. It syncs the database's history. An undelete needs the last transactions, and a Raft log replay would skip them.
 //! 3. It creates the empty directory `UUID.deleted`, durably. After a crash or a power failure, the next start finishes the removal.
 //! 4. It waits for the writer, the readers and a copy that is being fetched.
 //! 5. It renames the database's directory and removes it.
 //!
-//! The catalogue's changes name most deleted databases. But after a restart or an install, its copy is ahead of the log, and
-//! no change is read. So the catalogue also checks each database that a manifest or the log brings here.
+//! A deletion is normally detected as a change of the catalogue. After a restart or a snapshot install, the catalogue may already
+//! include it. So each database that a snapshot or the Raft log creates here is also checked against the catalogue.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
@@ -27,16 +27,16 @@ use tidemark_protocol::{Failure, LocalId};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
-use super::{Databases, READERS_WAIT, Slot};
+use super::{DatabaseState, Databases, READERS_TIMEOUT};
 
-/// A deletion records at least this many recent write ids regardless of age, in case the clock has jumped.
+/// The fewest request ids of recent writes that a deletion saves for retries. Their age is ignored, as the clock may jump.
 const WRITES_MIN: usize = 100;
-/// A deletion may record this many write ids even on a full disk. They fit into the smallest disk reserve.
+/// A deletion may save this many request ids even on a full disk: they fit into the space that is always kept free.
 const IDS_MIN: usize = 4096;
 /// The bytes that one request id takes in the catalogue's pages, with a margin for the rest of the deletion.
 const ID_BYTES_MAX: u64 = 64;
-/// How long a purge of the log waits for a removal.
-const REMOVED_WAIT: Duration = Duration::from_secs(5);
+/// How long a purge of the Raft log waits for a deleted database's files to be removed.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";
 
@@ -109,7 +109,7 @@ impl Databases {
         let is_first = self.removing.lock().insert(database);
         self.mark_gone(database);
         let slot = self.slots.write().remove(&database);
-        if let Some(Slot::Open(handle)) = slot {
+        if let Some(DatabaseState::Open(handle)) = slot {
             handle.mark_deleted();
             self.release(handle);
         }
@@ -127,9 +127,9 @@ impl Databases {
     }
 
     /// Waits some seconds until the files of a deleted database are gone. Returns false at once if it was not deleted.
-    pub(crate) async fn is_removed(&self, database: LocalId) -> bool {
+    pub(crate) async fn wait_removed(&self, database: LocalId) -> bool {
         let is_done = || !self.removing.lock().contains(&database);
-        self.is_gone(database) && poll_until(REMOVED_WAIT, is_done).await
+        self.is_gone(database) && poll_until(REMOVAL_TIMEOUT, is_done).await
     }
 
     /// Blocks client access to the databases that have moved to another cell. Their files stay.
@@ -140,14 +140,14 @@ impl Databases {
                 .filter(|it| matches!(it.hidden(), Some(HiddenReason::Given(_))));
             given.map(|entry| entry.id)
         };
-        self.context.departures.set_moved(given().collect());
+        self.context.write_fences.set_moved(given().collect());
         for handle in given().filter_map(|database| self.peek(database)) {
             handle.dismiss_readers();
         }
     }
 
-    /// Records that the log continues after `manifest`, and queues its databases for a deletion check. Other local databases are not
-    /// checked, as they may be newer than the catalogue.
+    /// Notes that applying the Raft log resumes from `manifest`, and queues its databases for a deletion check. Other local databases
+    /// are not checked, as they may be newer than the catalogue.
     pub(crate) fn begin_at(&self, manifest: &Manifest) {
         if let Some(catalogue) = self.peek(LocalId::CATALOGUE) {
             let logged = manifest.positions.get(&LocalId::CATALOGUE);
@@ -194,7 +194,7 @@ impl Databases {
         // Wait for any task that is opening the database: it has not seen the deletion, and may still create files.
         drop(self.open_lock(database).lock().await);
         let is_free = || !self.reserved.lock().contains(&database) && !is_open(&directory);
-        let waited = READERS_WAIT;
+        let waited = READERS_TIMEOUT;
         if !poll_until(waited, is_free).await {
             return Err(DatabasesError::StillRead { database, waited });
         }

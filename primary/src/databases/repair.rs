@@ -1,17 +1,17 @@
 //! Finds the damaged copies of a voter and replaces them.
 //!
-//! A copy is damaged if a page does not have its known hash, if a committed transaction does not lead to its position, or
-//! if its position is still unknown after the log was replayed. The voter still votes and keeps the log. It only refuses
-//! requests for that database.
+//! A copy is damaged if a page does not have its known hash, if a committed transaction does not lead to its position, or if its
+//! position is still unknown after the Raft log was replayed. The voter still votes and keeps the log. It only refuses requests for
+//! that database.
 //!
 //! - A follower fetches the pages that differ from the leader, or else from another voter. It applies the log
 //!   meanwhile: see [`Installer::repair`].
 //! - A leader transfers leadership, and then repairs as a follower.
-//! - A lone voter rebuilds the database [`from_history`]. So does a leader that could not hand over, or that leads again
-//!   before the repair, because every voter may be damaged.
+//! - A lone voter rebuilds the database [`from_history`]. So does a leader whose transfer failed, or that was re-elected before the
+//!   repair, as all voters' copies may be damaged.
 //!
-//! The damaged files stay until a verified copy of the same or a later position replaces them. A failed repair is tried
-//! again, with backoff. Unfinished images are removed once the voter follows the log and has nothing to repair.
+//! The damaged files stay until a verified copy of the same or a later position replaces them. A failed repair is tried again, with
+//! backoff. Partial downloads are removed once the voter has caught up and has nothing to repair.
 
 mod from_history;
 
@@ -33,14 +33,14 @@ use crate::pipeline::DatabaseHandle;
 const SCAN_EVERY: Duration = Duration::from_millis(250);
 /// Scanning this many open databases takes about a millisecond. Each multiple of it adds [`SCAN_EVERY`] to the pause.
 const DATABASES_PER_PAUSE: usize = 1000;
-/// How long a follower waits for the log to bring a copy to a known position, before it starts a repair.
-const LOG_WAIT: Duration = Duration::from_secs(5);
+/// How long a follower waits for the Raft log to bring a copy to a known position, before it starts a repair.
+const REPAIR_DELAY: Duration = Duration::from_secs(5);
 /// Longest pause between two scans, and after a follower's failed try.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Longest pause after a leader's failed try, which may have read all of the history.
 const LEADER_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a leadership transfer.
-const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The repair of one copy that is damaged, or at no known position.
 #[derive(Debug)]
@@ -129,12 +129,12 @@ impl Repairer {
         }
         let (is_repaired, pause_max) = if leads {
             if !std::mem::replace(&mut repair.has_handed_over, true)
-                && self.hand_over_with(database).await
+                && self.transfer_leadership(database).await
             {
                 return false;
             }
             let is_repaired = self.repair_alone(database).await;
-            if !is_repaired && self.hand_over_with(database).await {
+            if !is_repaired && self.transfer_leadership(database).await {
                 (false, PAUSE_MAX)
             } else {
                 (is_repaired, LEADER_PAUSE_MAX)
@@ -153,7 +153,7 @@ impl Repairer {
         is_repaired
     }
 
-    /// Whether applying the log will not fix an unreadable copy. `since` is when it was first found unreadable.
+    /// Whether applying the Raft log will not fix an unreadable copy. `since` is when it was first found unreadable.
     async fn needs_repair(&self, database: LocalId, leads: bool, since: Instant) -> bool {
         let Some(handle) = self.databases.get(database) else {
             return false;
@@ -163,9 +163,9 @@ impl Repairer {
         }
         // A leader has queued its whole log for the writers, so it need only wait for them. A follower waits a fixed time.
         let has_log = if leads {
-            handle.drained().await
+            handle.wait_drained().await
         } else {
-            since.elapsed() >= LOG_WAIT
+            since.elapsed() >= REPAIR_DELAY
         };
         has_log && handle.database().position().is_none()
     }
@@ -212,18 +212,18 @@ impl Repairer {
         );
         tracing::error!(%database, advice, "a damaged copy is not repaired");
         if let Some(handle) = self.databases.get(database) {
-            handle.advise(advice);
+            handle.mark_unrepairable(advice);
         }
         false
     }
 
     /// Tries to transfer leadership because of a damaged copy. Returns whether another voter took over.
-    async fn hand_over_with(&self, damaged: LocalId) -> bool {
+    async fn transfer_leadership(&self, damaged: LocalId) -> bool {
         if !self.consensus.has_other_voters() {
             return false;
         }
         tracing::warn!(database = %damaged, "this leader's copy is damaged: it hands over");
-        let handed_over = self.consensus.transfer(None, HAND_OVER_WAIT).await;
+        let handed_over = self.consensus.transfer(None, TRANSFER_TIMEOUT).await;
         handed_over
             .inspect_err(|error| tracing::warn!(%error, "nobody took over"))
             .is_ok()

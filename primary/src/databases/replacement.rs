@@ -9,14 +9,14 @@ use tidemark_host::{DiskPath, poll_until};
 use tidemark_protocol::LocalId;
 
 use super::error::{DatabasesError, io_error};
-use super::{CLOSE_CHECK, Databases, READERS_WAIT, Slot};
+use super::{CLOSE_POLL_INTERVAL, DatabaseState, Databases, READERS_TIMEOUT};
 use crate::pipeline::{DatabaseHandle, HighestProposed};
 
 /// How long the state machine waits for a database that is being replaced.
-const REPLACED_WAIT: Duration = Duration::from_secs(180);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The exclusive right to write the new files of a database. The job that writes them owns it, because a cancelled job may
-/// still run when the next try begins.
+/// An exclusive lock on the new files of a database. The job that writes them owns it, because a cancelled job may still run when the
+/// next try begins.
 #[derive(Debug)]
 pub(crate) struct CopyReservation {
     databases: Arc<Databases>,
@@ -39,12 +39,14 @@ impl Databases {
         let opened = async {
             loop {
                 match self.open(database).await {
-                    Err(DatabasesError::Replacing { .. }) => tokio::time::sleep(CLOSE_CHECK).await,
+                    Err(DatabasesError::Replacing { .. }) => {
+                        tokio::time::sleep(CLOSE_POLL_INTERVAL).await
+                    }
                     opened => return opened,
                 }
             }
         };
-        let opened = tokio::time::timeout(REPLACED_WAIT, opened).await;
+        let opened = tokio::time::timeout(REPLACEMENT_TIMEOUT, opened).await;
         opened.unwrap_or(Err(DatabasesError::Replacing { database }))
     }
 
@@ -129,26 +131,26 @@ impl Databases {
     async fn replace_closed(
         &self,
         database: LocalId,
-        old: Option<Slot>,
+        old: Option<DatabaseState>,
         copy: Prepared,
     ) -> Result<(Arc<DatabaseHandle>, bool), DatabasesError> {
         let directory = self.directory(database);
         let (handed, durable, proposed) = match old {
-            Some(Slot::Open(old)) => {
+            Some(DatabaseState::Open(old)) => {
                 old.mark_replaced().await;
                 (Some(old.watch_newest()), None, old.proposed.clone())
             }
-            Some(Slot::Asleep(old)) => (None, Some(old.durable), old.proposed),
+            Some(DatabaseState::Asleep(old)) => (None, Some(old.durable), old.proposed),
             None => (None, None, HighestProposed::default()),
         };
-        let waited = READERS_WAIT;
+        let waited = READERS_TIMEOUT;
         if !poll_until(waited, || !is_open(&directory)).await {
             // This is fatal for the node: no copy is open to which later commits could be applied.
             let error = DatabasesError::StillRead { database, waited };
             self.context.fail(error.to_string());
             return Err(error);
         }
-        // Until the files closed, the state machine could pass a transaction to the old handle.
+        // Read the newest position only now: until the files closed, the old handle could still receive transactions.
         let newest = handed.and_then(|handed| *handed.lock()).or(durable);
         if let Some(newest) = newest.filter(|newest| !copy.position().reached(newest)) {
             // The new copy lacks committed transactions, so the old one stays.

@@ -1,14 +1,12 @@
-//! Idle databases close their files, and open them again for the next request or transaction.
+//! Closes idle databases to free memory and file handles. A closed (*asleep*) database reopens on its next use.
 //!
-//! An open database costs its page hashes and its request table, and connections and file handles as far as the node has room for
-//! them. A sleeping one costs an entry in a map.
-//! One scan per [`SCAN_EVERY`] covers all of them, so no database has a timer. Scans come sooner while memory is short.
+//! One task scans all databases every [`SCAN_EVERY`], or sooner while memory is short.
 //!
-//! A handle is dropped only under the write lock of the map, while the map has the only reference and the writer is idle.
-//! So no request or committed transaction is on its way to it, and all that was committed is durable in its files.
-//! Uncommitted writes of clients that are gone are discarded with the overlay, as when leadership is lost. If such a
-//! write commits later, the database opens again and applies it like another leader's. The next handle continues with the
-//! same [`HighestProposed`].
+//! A database is closed only if its handle is unused, its writer is idle, and all its commits are durable in its files. This is
+//! checked under the write lock of the map of databases, so no request can arrive meanwhile.
+//!
+//! Closing discards the uncommitted writes of disconnected clients. If Raft commits such a write later, the database reopens and
+//! applies it as a follower would. [`HighestProposed`] is preserved while the database is closed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +21,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::error::DatabasesError;
-use super::{Asleep, CLOSE_CHECK, Databases, READERS_WAIT, Slot};
+use super::{Asleep, CLOSE_POLL_INTERVAL, DatabaseState, Databases, READERS_TIMEOUT};
 use crate::pipeline::DatabaseHandle;
 
 /// The time between two scans for idle databases.
@@ -54,7 +52,7 @@ impl Databases {
             if scan.connections > Excess(0) {
                 self.close_connections(scan).await;
             }
-            self.put_all_to_sleep(self.idle(&rule, scan)).await;
+            self.put_all_to_sleep(self.pick_idle(&rule, scan)).await;
         }
     }
 
@@ -92,7 +90,7 @@ impl Databases {
     /// Closes the least recently used databases if the state machine lacks the memory to open `database`. It cannot wait for the idle
     /// scan, which does not run while a starting voter replays its log.
     pub(super) async fn make_room_for(&self, database: LocalId) {
-        if !self.budget().is_short_for_commits() || self.peek(database).is_some() {
+        if !self.budget().is_far_over_open_limit() || self.peek(database).is_some() {
             return;
         }
         let open = self.all().into_iter();
@@ -114,7 +112,7 @@ impl Databases {
     }
 
     /// Returns the databases that a scan closes.
-    fn idle(&self, rule: &IdleRule, scan: Scan) -> Vec<LocalId> {
+    fn pick_idle(&self, rule: &IdleRule, scan: Scan) -> Vec<LocalId> {
         let open: Vec<_> = self
             .all()
             .into_iter()
@@ -144,14 +142,14 @@ impl Databases {
             if handle.is_at_rest() {
                 break;
             }
-            tokio::time::sleep(CLOSE_CHECK).await;
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
         }
         let Some(handle) = self.take_if_unused(handle, durable) else {
             return Ok(false);
         };
         let directory = self.directory(database);
         self.on_thread(move || drop(handle)).await?;
-        if !poll_until(READERS_WAIT, || !is_open(&directory)).await {
+        if !poll_until(READERS_TIMEOUT, || !is_open(&directory)).await {
             tracing::error!(%database, "an idle database does not close");
         }
         tracing::debug!(%database, %durable, "database closed");
@@ -166,7 +164,7 @@ impl Databases {
     ) -> Option<Arc<DatabaseHandle>> {
         let mut slots = self.slots.write();
         let here = slots.get_mut(&handle.id())?;
-        let same = matches!(here, Slot::Open(open) if Arc::ptr_eq(open, &handle));
+        let same = matches!(here, DatabaseState::Open(open) if Arc::ptr_eq(open, &handle));
         // Check for requests that outlived their clients. They would keep the files open, and the state machine would have to wait to
         // reopen them.
         let unused =
@@ -176,7 +174,7 @@ impl Databases {
                 .newest()
                 .is_none_or(|newest| durable.reached(&newest));
         (same && unused && settled).then(|| {
-            *here = Slot::Asleep(Asleep {
+            *here = DatabaseState::Asleep(Asleep {
                 durable,
                 was_open: true,
                 proposed: handle.proposed.clone(),

@@ -79,7 +79,7 @@ async fn database_whose_writer_works_is_not_closed_though_its_client_is_gone() {
         let primary = Arc::clone(&primary);
         tokio::spawn(async move { primary.databases.put_to_sleep(id).await.unwrap() })
     };
-    handle.has_queued(1).await;
+    handle.wait_queued(1).await;
     let busy = handle.hold_writer_next();
     drop(handle);
     drop(held);

@@ -29,13 +29,13 @@ use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
 pub(crate) use self::past_states::{
-    BODY_BYTES_MAX, PastStates, VoterPast, present_not_kept, present_position,
+    BODY_BYTES_MAX, PastStates, VoterPast, history_behind_error, present_position,
 };
 
 /// The time between two checks whether the voter has caught up with the leader.
-const CATCH_UP_CHECK: Duration = Duration::from_millis(50);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Opens the voter's archive, unless it keeps no history. The log replays what came after `index`.
+/// Opens the voter's archive, unless the history is disabled. Raft log entries after `index` will be replayed into it.
 pub(crate) async fn open_archive(
     config: &PrimaryConfig,
     index: Option<LogIndex>,
@@ -56,7 +56,7 @@ pub(crate) async fn open_archive(
     let archive = archive.map_err(PrimaryError::History)?;
     if let Some(store) = &config.backup {
         if config.home.is_some() && index.is_none() {
-            backup::admit_new_cell(store)
+            backup::check_new_cell_store(store)
                 .await
                 .map_err(PrimaryError::Backup)?;
         }
@@ -126,7 +126,7 @@ impl Databases for PastStates {
     }
 
     fn positions(&self) -> Vec<(LocalId, Position)> {
-        let (open, asleep) = self.databases.all_and_asleep();
+        let (open, asleep) = self.databases.open_and_closed();
         let open = open
             .iter()
             .filter_map(|handle| Some((handle.id(), handle.database().position()?)));
@@ -173,7 +173,7 @@ impl Databases for PastStates {
             if wanted.is_some() && now.applied >= wanted {
                 return;
             }
-            tokio::time::sleep(CATCH_UP_CHECK).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
     }
 

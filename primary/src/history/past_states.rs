@@ -29,15 +29,15 @@ use crate::config::PrimaryConfig;
 use crate::databases::Databases;
 use crate::failures::{full, shut_down};
 use crate::pipeline::DatabaseHandle;
-use crate::stall_timeout::unless_stalled;
+use crate::stall_timeout::with_stall_timeout;
 
 pub(crate) use self::changes::VoterPast;
 pub(crate) use self::copies::{BODY_BYTES_MAX, copy_routes};
 
 /// The retry delay suggested to clients while the history is busy.
-const BUSY_WAIT: Duration = Duration::from_secs(1);
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether a database was deleted or replaced, while one of its past states is being built.
-const CLOSING_CHECK: Duration = Duration::from_secs(1);
+const CLOSING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Converts errors of a database's history into failures for clients, which name states by their bookmarks.
 struct FailureContext {
@@ -96,7 +96,7 @@ impl FailureContext {
                     "the leader's disk has no room for {what}: {}",
                     with_causes(&error)
                 );
-                Failure::overloaded(text).retry_after(BUSY_WAIT)
+                Failure::overloaded(text).retry_after(BUSY_RETRY_DELAY)
             }
             HistoryError::Stopped => shut_down(),
             HistoryError::Remote(failure) => failure,
@@ -119,11 +119,11 @@ pub(crate) fn still_fetching(what: &str) -> Failure {
     let text = format!(
         "{what} is not in the leader's history yet: the leader is fetching it from the other voters. Try again"
     );
-    Failure::unavailable(text).retry_after(BUSY_WAIT)
+    Failure::unavailable(text).retry_after(BUSY_RETRY_DELAY)
 }
 
 /// Reports that the history lacks a database's newest state. The history skips transactions if its disk is full or hangs.
-pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
+pub(crate) fn history_behind_error(archive: &Archive) -> Failure {
     match archive.is_paused() {
         true => full(
             "the leader's history is paused until its disk has room, and a branch is made from the history",
@@ -131,7 +131,7 @@ pub(crate) fn present_not_kept(archive: &Archive) -> Failure {
         false => Failure::overloaded(
             "the history has not kept up with the writes to this database; try again",
         )
-        .retry_after(BUSY_WAIT),
+        .retry_after(BUSY_RETRY_DELAY),
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) struct PastStates {
     pub(crate) catalogue: Arc<CatalogueView>,
     /// This is `None` if the voter keeps no history.
     pub(crate) archive: Option<Arc<Archive>>,
-    /// This caches the deletions that the catalogue has no record of. `None` marks a database that no client ever saw.
+    /// Caches deletions found by searching the catalogue's history. `None` marks a database that was never visible to clients.
     pub(crate) unrecorded: tokio::sync::Mutex<HashMap<LocalId, Option<Deletion>>>,
 }
 
@@ -243,7 +243,7 @@ impl PastStates {
         let kept = archive.ensure_recorded(self, database, present);
         match kept.await {
             Err(error @ HistoryError::Busy) => {
-                Err(Failure::overloaded(error.to_string()).retry_after(BUSY_WAIT))
+                Err(Failure::overloaded(error.to_string()).retry_after(BUSY_RETRY_DELAY))
             }
             Err(HistoryError::Archive(error) | HistoryError::Large(error)) if error.is_full() => {
                 Err(full(&format!(
@@ -303,7 +303,7 @@ impl PastStates {
             self.await_archive(archive.past_pages(found.stay.id, found.position, present))
                 .await
         };
-        self.explained(found, while_open(handle, pages).await?)
+        self.map_history_error(found, while_open(handle, pages).await?)
     }
 
     /// Opens a past state that [`Self::find`] has found, for reading.
@@ -328,11 +328,11 @@ impl PastStates {
             self.await_archive(archive.past_state(found.stay.id, found.position, present, options))
                 .await
         };
-        self.explained(found, while_open(handle, state).await?)
+        self.map_history_error(found, while_open(handle, state).await?)
     }
 
     /// Like [`Self::open`], for a database that need not be in this cell. The next request finds the state in the cache.
-    pub(crate) async fn open_alone(
+    pub(crate) async fn open_without_copy(
         &self,
         found: &FoundState,
         deadline: Deadline,
@@ -341,7 +341,7 @@ impl PastStates {
             return self.rebuild(found).await;
         };
         let (archive, options) = (self.archive()?, self.config.databases.engine.clone());
-        self.explained(
+        self.map_history_error(
             found,
             archive.remote_state(remote, Weak::new(), options).await,
         )
@@ -350,10 +350,10 @@ impl PastStates {
     /// Waits for a past state while the archive makes progress.
     async fn await_archive<F: Future>(&self, work: F) -> Result<F::Output, Failure> {
         let (archive, deadline) = (self.archive()?, Deadline::after(LONG_WORK_MAX));
-        unless_stalled(deadline, || archive.progress(), Box::pin(work)).await
+        with_stall_timeout(deadline, || archive.progress(), Box::pin(work)).await
     }
 
-    fn explained<T>(
+    fn map_history_error<T>(
         &self,
         found: &FoundState,
         made: Result<T, HistoryError>,
@@ -370,7 +370,7 @@ async fn while_open<T>(
 ) -> Result<T, Failure> {
     let mut work = Box::pin(work);
     loop {
-        if let Ok(made) = tokio::time::timeout(CLOSING_CHECK, &mut work).await {
+        if let Ok(made) = tokio::time::timeout(CLOSING_POLL_INTERVAL, &mut work).await {
             return made;
         }
         if handle.is_closing() {

@@ -30,10 +30,10 @@ impl Leader<'_> {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
             None => None,
         };
-        // A database that never got its name cannot be undeleted.
+        // A database whose creation never finished cannot be undeleted, so its last state need not be saved.
         let is_named = entry.as_ref().is_some_and(|it| !it.is_unfinished());
         let lacks_last_state = is_named && !self.history.keep_last_state(database).await?;
-        let _no_writes = self.context.departures.stop_for_deletion(database);
+        let _no_writes = self.context.write_fences.stop_for_deletion(database);
         let has_ended = match self.databases.peek(database) {
             Some(handle) => handle.wait_for_last_writes().await,
             None => true,
@@ -90,7 +90,7 @@ impl Leader<'_> {
             (entry.clone(), info)
         };
         if edit != EditDatabase::default() {
-            // Nodes read a size limit and attributes again only if the database's row was updated.
+            // Always update the database's row: only that makes nodes reload its size limit and attributes.
             let mut statements = vec![databases::set_replicated(database, edit.replicated)];
             info.replicated = edit.replicated.unwrap_or(info.replicated);
             if let Some(SizeLimit(limit)) = edit.size_limit {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use crate::testing::start_with_database;
 
-    /// Both requests find the database, and then queue behind the decision of a move.
+    /// Both requests find the database, but a move to another cell commits before their catalogue writes run.
     #[tokio::test]
     async fn a_deletion_or_an_edit_behind_a_move_fails_and_changes_nothing() {
         let (_directory, primary, handle, _) = start_with_database().await;

@@ -1,7 +1,7 @@
-//! A branch is a database that begins with a present or past state of another one: its *origin*. [`super::create`] gives
-//! it that state before its name.
+//! Creates a branch: a new database that starts from a present or past state of another, its *origin*.
 //!
-//! The second 0.1.0 gave a large branch its name first. Such a branch is *pending* until `compat::fill` commits its content.
+//! [`super::create`] copies the content before it makes the branch visible. An earlier release did the reverse for large branches,
+//! and may have left them empty (*pending*). `compat::fill` completes those.
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ impl Leader<'_> {
             && let Plan::Create(new) = plan
         {
             return self
-                .list(self.new_database_id(), new.create, new.request, new.origin)
+                .add_to_catalogue(self.new_database_id(), new.create, new.request, new.origin)
                 .await;
         }
         self.execute_plan(plan, deadline).await
@@ -45,7 +45,7 @@ impl Leader<'_> {
         call: Call,
     ) -> Result<Plan, Failure> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-        if let Some(created) = self.created_before(&name, request).await? {
+        if let Some(created) = self.find_earlier_creation(&name, request).await? {
             return Ok(Plan::Done(created));
         }
         let (catalogue, handle, found) = self.find_past(source, at, deadline).await?;

@@ -1,13 +1,11 @@
 //! Creates databases.
 //!
-//! A branch or an undeleted database begins with content. That is one transaction, and its entry in the catalogue is another. A crash
-//! can come between them, and the client can disconnect. No client may then see the database empty or find its remains. So it is
-//! created in this order:
+//! A branch or an undeleted database begins with content. The content and the catalogue entry are separate transactions, and a crash
+//! or a disconnect between them must not leave a half-created database visible. So it is created in this order:
 //!
-//! 1. The catalogue lists it under a name that no request finds ([`CatalogueEntry::unfinished_name`]). Voters and
-//!    replicas hold it from now on.
-//! 2. Its first transaction brings the content, whose checksum must be that of the requested state. Large content
-//!    stays out of the log if it can: the members make their own [`copies`].
+//! 1. The catalogue lists it under a hidden temporary name ([`CatalogueEntry::unfinished_name`]). Voters and replicas hold it from now on.
+//! 2. Its first transaction brings the content, whose checksum must be that of the requested state. Large content bypasses the Raft
+//!    log if possible: the members make their own [`copies`].
 //! 3. The catalogue gives it its name, under the client's request id. All clients see it from now on.
 //!
 //! This leader or the next one removes a database that does not reach step 3.
@@ -35,8 +33,8 @@ use tokio::sync::RwLockReadGuard;
 use super::{Leader, LeaderResources};
 use crate::catalogue::describe;
 use crate::failures::{not_leading, within};
-use crate::history::present_not_kept;
-use crate::stall_timeout::{commit_deadline, unless_stalled};
+use crate::history::history_behind_error;
+use crate::stall_timeout::{commit_deadline, with_stall_timeout};
 
 /// The disk space that a new database needs, including its history and its row in the catalogue.
 const EMPTY_DATABASE_BYTES: u64 = 64 << 10;
@@ -124,16 +122,19 @@ impl<'a> Leader<'a> {
         let name = create.name.clone();
         if let Some(_alone) = self.cluster.alone().await {
             return self
-                .list(self.new_database_id(), create, request, None)
+                .add_to_catalogue(self.new_database_id(), create, request, None)
                 .await;
         }
-        // Check the name first if the home cell is unreachable, so that failing requests do not fill the outbox for it.
+        // Fail early if the home cell is unreachable: each failed creation would queue another update for its registry.
         if (self.cluster.is_home_unreachable() || self.was_written(&name, request).await?)
-            && let Some(created) = self.created_before(&name, request).await?
+            && let Some(created) = self.find_earlier_creation(&name, request).await?
         {
             return Ok(created);
         }
-        let creation = self.list_unfinished(&create).await.map_err(not_created)?;
+        let creation = self
+            .register_unfinished(&create)
+            .await
+            .map_err(not_created)?;
         self.give_name(creation, &name, request, Vec::new(), false)
             .await
     }
@@ -146,7 +147,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Adds a database to the catalogue and describes it, unless an earlier try of the request did so under another UUID.
-    pub(super) async fn list(
+    pub(super) async fn add_to_catalogue(
         &self,
         id: LocalId,
         create: CreateDatabase,
@@ -196,16 +197,16 @@ impl<'a> Leader<'a> {
     ) -> Result<DatabaseInfo, Failure> {
         statements.extend(self.record_answer(request, entry, &Outcome::Created(created.clone())));
         let written = self.write_catalogue(statements, request).await;
-        let written = written.map_err(|failure| name_taken(failure, &entry.name))?;
+        let written = written.map_err(|failure| map_name_conflict(failure, &entry.name))?;
         self.catalogue.refresh_after_write().await?;
         match request.filter(|_| written.repeated) {
-            Some(request) => self.created_by(&entry.name, request).await,
+            Some(request) => self.replay_creation(&entry.name, request).await,
             None => Ok(created),
         }
     }
 
     /// Returns the database that an earlier try of the request created. Fails if another database has the name.
-    pub(super) async fn created_before(
+    pub(super) async fn find_earlier_creation(
         &self,
         name: &str,
         request: Option<RequestId>,
@@ -219,7 +220,7 @@ impl<'a> Leader<'a> {
             return Ok(Some(created));
         }
         match request.filter(|_| was_written) {
-            Some(request) => self.created_by(name, request).await.map(Some),
+            Some(request) => self.replay_creation(name, request).await.map(Some),
             None => Ok(None),
         }
     }
@@ -349,7 +350,7 @@ impl<'a> Leader<'a> {
         };
         let created = DatabaseInfo {
             may_lack_writes,
-            ..self.measured(&entry).await?
+            ..self.describe_with_size(&entry).await?
         };
         statements.append(&mut reserved.inherited);
         statements.insert(0, databases::finish(database, name, now));
@@ -373,16 +374,16 @@ impl<'a> Leader<'a> {
         deadline: Deadline,
     ) -> Result<(Creation<'a>, Option<Statement>), Failure> {
         let Some(origin) = new.origin else {
-            return Ok((self.list_copy(new).await?, None));
+            return Ok((self.register_copy(new).await?, None));
         };
         let (catalogue, archive) = (self.catalogue.require()?, self.history.archive()?);
         let pages = match &new.content {
             Some(content) => content.hashes().len().try_into().unwrap_or(u32::MAX),
             None => {
                 let kept = self.history.pin_origin(&catalogue, origin);
-                match unless_stalled(deadline, || archive.progress(), kept).await? {
+                match with_stall_timeout(deadline, || archive.progress(), kept).await? {
                     Err(lacking) if new.is_present && lacking.kind == FailureKind::BadRequest => {
-                        return Err(present_not_kept(archive));
+                        return Err(history_behind_error(archive));
                     }
                     pages => pages?,
                 }
@@ -393,7 +394,7 @@ impl<'a> Leader<'a> {
         if is_large && new.content.is_none() && self.consensus.all_support_copies().await {
             let room = &self.context.disk_room;
             room.check_copy(&self.consensus, bytes as u64)?;
-            let creation = self.list_copy(new).await?;
+            let creation = self.register_copy(new).await?;
             let link = Link {
                 database: creation.database,
                 origin,
@@ -412,15 +413,15 @@ impl<'a> Leader<'a> {
             Some(fetched) => fetched,
             None => within(deadline, content).await??.into(),
         };
-        let creation = self.list_copy(new).await?;
+        let creation = self.register_copy(new).await?;
         let recorded = self
             .write_content(creation.database, origin, content, deadline)
             .await?;
         Ok((creation, recorded))
     }
 
-    /// Writes the initial content through the log (step 2). For large content, returns the statement that records the origin, which
-    /// shows replicas that an empty copy is not a valid state of the database.
+    /// Commits the initial content through Raft (step 2). For large content, returns a catalogue statement that records the origin,
+    /// so that replicas do not serve the database while their copy is still empty.
     pub(super) async fn write_content(
         &self,
         database: LocalId,
@@ -443,14 +444,14 @@ impl<'a> Leader<'a> {
         Ok(is_large.then(|| set_setting(ORIGIN, database, origin)))
     }
 
-    /// Lists a copy of another database as unfinished (step 1). A concurrent erasure of the source fails this, or finds the copy.
-    async fn list_copy(&self, new: &NewDatabase) -> Result<Creation<'a>, Failure> {
-        let creation = self.list_unfinished(&new.create).await?;
+    /// Adds the hidden catalogue entry (step 1), then checks that the source is not erased. A later erasure finds the entry.
+    async fn register_copy(&self, new: &NewDatabase) -> Result<Creation<'a>, Failure> {
+        let creation = self.register_unfinished(&new.create).await?;
         erasures::refuse_erased(&*self.catalogue, new.source).await?;
         Ok(creation)
     }
 
-    pub(super) async fn list_unfinished(
+    pub(super) async fn register_unfinished(
         &self,
         create: &CreateDatabase,
     ) -> Result<Creation<'a>, Failure> {
@@ -460,18 +461,23 @@ impl<'a> Leader<'a> {
             name: CatalogueEntry::unfinished_name(database, &create.name),
             ..create.clone()
         };
-        self.list(database, unfinished, None, None).await?;
+        self.add_to_catalogue(database, unfinished, None, None)
+            .await?;
         Ok(creation)
     }
 
     /// Returns the answer to a creation that this cell has committed before.
-    async fn created_by(&self, name: &str, request: RequestId) -> Result<DatabaseInfo, Failure> {
+    async fn replay_creation(
+        &self,
+        name: &str,
+        request: RequestId,
+    ) -> Result<DatabaseInfo, Failure> {
         let first = self.cluster.first_answer(request).await?;
         let entry = self.catalogue.require()?.find(name).cloned();
         match (first.map(|it| it.outcome), entry) {
             (Some(Outcome::Created(created)), _) if created.name == name => Ok(created),
             // The first try went to a leader that ran 0.2.0, which keeps no answers.
-            (None, Some(entry)) => self.measured(&entry).await,
+            (None, Some(entry)) => self.describe_with_size(&entry).await,
             (Some(_), _) | (None, None) => {
                 let text = format!(
                     "database '{name}' was not created, because an earlier request with this request id has taken \
@@ -483,7 +489,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Describes a database, with its size if it has content and that can be read.
-    async fn measured(&self, entry: &CatalogueEntry) -> Result<DatabaseInfo, Failure> {
+    async fn describe_with_size(&self, entry: &CatalogueEntry) -> Result<DatabaseInfo, Failure> {
         let catalogue = self.catalogue.require()?;
         let described = describe(&catalogue, entry, self.membership.region_of_leader());
         let position = self.databases.position(entry.id);
@@ -530,7 +536,7 @@ pub(crate) fn with_settings_of(
     }
 }
 
-/// Returns the bytes that this many pages take in one transaction of the log.
+/// Returns the bytes that this many pages take in one transaction of the Raft log.
 pub(super) fn logged_bytes(pages: usize) -> usize {
     pages * (PAGE_SIZE + 4)
 }
@@ -548,7 +554,7 @@ fn check_size(database: DatabaseId, bytes: usize) -> Result<(), Failure> {
 }
 
 /// Rewords the failure of a write to the catalogue as D1 does, if another database has the name.
-fn name_taken(failure: Failure, name: &str) -> Failure {
+fn map_name_conflict(failure: Failure, name: &str) -> Failure {
     let taken = "UNIQUE constraint failed: databases.name";
     match failure.message.starts_with(taken) {
         true => name_exists(name),

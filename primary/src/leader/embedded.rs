@@ -1,9 +1,9 @@
-//! Sends the embedded replicas of a database the pages that they lack.
+//! Syncs libSQL's embedded replicas: copies in clients, which pull WAL frames in numbered *generations*.
 //!
 //! 1. The leader confirms its lease, and waits until all commits are applied. So a client that has just written finds its
 //!    write in the answer.
-//! 2. One request per database at a time brings the [`PageLog`] to the newest state. The feed or the history says which
-//!    pages were written since. If neither knows, two new generations begin.
+//! 2. One request per database at a time brings the [`PageLog`] to the newest state. The changed pages are found in the feed of
+//!    recent transactions, or in the history. If neither has them, new generations begin and clients get all pages.
 //! 3. The catalogue records generations before they are sent to a client.
 //! 4. The pages are read from a snapshot of that state, while other requests continue.
 
@@ -46,7 +46,7 @@ struct NamedDatabase {
 
 impl NamedDatabase {
     /// Returns the newest generation if the client needs no pages.
-    fn nothing_new(&self, log: Option<&PageLog>, wanted: PullTarget) -> Option<u32> {
+    fn generation_if_current(&self, log: Option<&PageLog>, wanted: PullTarget) -> Option<u32> {
         let log = log.filter(|log| log.term == self.term)?;
         if wanted != PullTarget::Generation && Some(log.at) != self.handle.database().position() {
             return None;
@@ -80,7 +80,7 @@ impl Leader<'_> {
         }
         handle.caught_up().await?;
         let named = NamedDatabase { name, handle, term };
-        if let Some(newest) = named.nothing_new(log.lock().await.as_ref(), wanted) {
+        if let Some(newest) = named.generation_if_current(log.lock().await.as_ref(), wanted) {
             return Ok(PullResult::Newest(newest));
         }
         let may_be_large = matches!(
@@ -222,8 +222,10 @@ impl Leader<'_> {
         let setting =
             |suffix, value| set_setting(EMBEDDED, format!("{}{suffix}", named.name), value);
         let mut settings = vec![setting("", generations)];
-        settings.extend(beginning.map(|beginning| setting(GenerationRange::BEGINNING, beginning)));
-        // A move or a deletion hands over the newest generation number, so this cell must not start another one afterwards.
+        settings.extend(
+            beginning.map(|beginning| setting(GenerationRange::FIRST_KEY_SUFFIX, beginning)),
+        );
+        // Fail if the database was moved or deleted: its successor has inherited the generation counter, and could reuse a number.
         self.write_if_owned((named.handle.id(), named.handle.uuid()), settings, None)
             .await?;
         let refreshed = self.catalogue.refresh().await;

@@ -1,14 +1,12 @@
-//! Erases a database: deletes it, and marks every local id that it ever had. Each voter then removes its data for those ids.
+//! Erases a database permanently: deletes it, and marks it as erased, upon which each voter removes all its data.
 //!
-//! The home cell's leader queries all cells, and keeps no state of its own. It repeats three steps until nothing is left to do, so a
-//! request that failed halfway is finished by the next one:
+//! The home cell's leader repeats three steps until nothing is left to do. It keeps no state, so a retry finishes a failed erasure:
 //!
-//! 1. It gathers the records of the database, of its former UUIDs and of its branches ([`family`]).
-//! 2. It deletes those that still exist, except branches that are to be kept.
-//! 3. When none is listed any more, every cell marks its records. A cell without any marks the UUIDs, because its log may be older
-//!    than its records.
+//! 1. Gather from all cells the catalogue records of the database, of its former UUIDs and of its branches ([`family`]).
+//! 2. Delete those databases that still exist, except branches that are to be kept.
+//! 3. Have every cell mark them as erased. Even a cell with no record of them does so, as its Raft log may still hold their data.
 //!
-//! A branch or an undeletion that runs meanwhile is either refused by the mark, or is listed before it and found by the next round.
+//! A concurrent branch or undelete is either rejected because of the mark, or found by the next round.
 
 mod family;
 mod records;
@@ -31,7 +29,7 @@ pub(crate) const CELL_PATH: &str = "/tidemark/v1/cell/erasure";
 /// The time between two rounds while a move or a creation ends.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The most branches that an error message lists.
-const NAMED_MAX: usize = 10;
+const BRANCHES_SHOWN_MAX: usize = 10;
 
 /// An erasure request from the home cell to a cell. The response is a list of records, empty for `Delete` and `Mark`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -238,10 +236,12 @@ fn refuse_branches(erasure: &Erasure) -> Result<(), Failure> {
         erasure
             .branches
             .iter()
-            .take(NAMED_MAX)
+            .take(BRANCHES_SHOWN_MAX)
             .map(|it| it.name.clone()),
     );
-    names.extend((count > NAMED_MAX).then(|| format!("and {} more", count - NAMED_MAX)));
+    names.extend(
+        (count > BRANCHES_SHOWN_MAX).then(|| format!("and {} more", count - BRANCHES_SHOWN_MAX)),
+    );
     Err(Failure::bad_request(format!(
         "database '{}' has branches, or was undeleted as another database: {}. Say whether to erase or to keep them",
         erasure.database.name,

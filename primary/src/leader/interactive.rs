@@ -1,4 +1,4 @@
-//! Passes a step of an interactive transaction to the pipeline, whose module `interactive` describes them.
+//! Passes one request of an interactive transaction (BEGIN, statements, COMMIT or ROLLBACK) to `pipeline::interactive`.
 
 use tidemark_host::Deadline;
 use tidemark_protocol::Failure;

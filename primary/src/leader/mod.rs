@@ -1,9 +1,9 @@
 //! The operations that only the leader performs.
 //!
-//! A [`Leader`] can be obtained only while this node serves, and stands for that one term. So its methods neither take a
-//! term nor check the role when they begin. The term can still end during a request:
+//! A [`Leader`] can be obtained only while this node leads and is ready to serve, and is valid for one Raft term. So its methods
+//! neither take a term nor check the role when they begin. The term can still end during a request:
 //!
-//! - A write carries the term, and the writer and the log refuse it in any other.
+//! - A write carries the term, and the writer and Raft reject it in any other term.
 //! - Before an answer that involves no commit, leadership is confirmed, by the lease or by a majority.
 //!
 //! [`start`] prepares a term, and [`query`] is the path of most requests.
@@ -139,13 +139,18 @@ impl Leader<'_> {
         self.tracker.term() == Some(self.term)
     }
 
-    /// Waits until this leader has checked that its cell was not replaced. Uses at most 3/4 of the remaining time.
-    pub(crate) async fn passes_check(&self, deadline: Option<Deadline>) -> bool {
+    /// Waits for the check that no recovered cell has replaced this one. Uses at most 3/4 of the remaining time.
+    pub(crate) async fn wait_replacement_check(&self, deadline: Option<Deadline>) -> bool {
         if self.tracker.check.has_passed(Some(self.term)) {
             return true;
         }
         let limit = deadline.map_or(Duration::MAX, |deadline| deadline.remaining() / 4 * 3);
-        Box::pin(timeout(limit, self.tracker.passes_check(self.term))).await == Ok(true)
+        Box::pin(timeout(
+            limit,
+            self.tracker.wait_replacement_check(self.term),
+        ))
+        .await
+            == Ok(true)
     }
 
     /// Asks a majority whether this term still lasts. If it does, no other node has committed anything newer.
@@ -163,7 +168,7 @@ impl Leader<'_> {
     /// Like [`Self::confirm_by_quorum`], but a lone voter does not ask, and a passed deadline is a failure.
     pub(crate) async fn confirm_or_time_out(&self, deadline: Deadline) -> Result<bool, Failure> {
         let leads = !self.consensus.has_other_voters() || self.confirm_by_quorum(deadline).await;
-        unless_late(leads, deadline)
+        or_timed_out(leads, deadline)
     }
 
     fn is_confirmed(&self, confirmed: Result<(), ConfirmError>) -> bool {
@@ -225,7 +230,7 @@ impl Leader<'_> {
 }
 
 /// Turns a failed leadership confirmation into a timeout if the deadline has passed, since this node may still lead.
-fn unless_late(leads: bool, deadline: Deadline) -> Result<bool, Failure> {
+fn or_timed_out(leads: bool, deadline: Deadline) -> Result<bool, Failure> {
     if !leads && deadline.has_passed() {
         return Err(timed_out(deadline.limit));
     }

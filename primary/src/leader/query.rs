@@ -1,12 +1,11 @@
 //! The path of a query on the leader.
 //!
 //! 1. The leader opens the database.
-//! 2. It checks the request's bookmark. It has every committed state, so it only checks that the bookmark is of this
-//!    history.
+//! 2. It checks that the request's bookmark, the last state that the client saw, is a state of this database.
 //! 3. Unless the statements are known to write, it confirms that it still leads, as strictly as the request asks for.
 //! 4. It runs the statements on a reader. If SQLite reports that they only read, the request is done.
-//! 5. Otherwise the writer runs them ([`crate::pipeline`]). Their commit proves that this node leads. If they wrote
-//!    nothing, a majority confirms it.
+//! 5. Otherwise the writer runs them ([`crate::pipeline`]). Their commit proves that this node leads. If they wrote nothing, a
+//!    majority must confirm the leadership.
 
 use std::time::Duration;
 
@@ -23,13 +22,13 @@ use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
 use tokio::time::Instant;
 
-use super::{Leader, unless_late};
+use super::{Leader, or_timed_out};
 use crate::catalogue::is_pending;
 use crate::failures::{read_failure, shut_down, within};
 use crate::pipeline::{DatabaseHandle, WriteResult};
 
 /// Timeout for checking a bookmark from before a recovery against another cell's history.
-const OTHER_CELL_WAIT: Duration = Duration::from_secs(2);
+const OTHER_CELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Leader<'_> {
     /// Returns `None` if this node may no longer lead. The request has then had no effect.
@@ -68,7 +67,7 @@ impl Leader<'_> {
             return Ok(None);
         };
         let key = *catalogue.bookmark_key();
-        // Release the catalogue. Otherwise a move that this write waits for would have to clone it to commit its decision.
+        // Release the catalogue before waiting for the write: while it is held, each update, such as a move's, must clone it.
         drop(catalogue);
         let answer = |written: WriteResult, delivered| Answer {
             delivered,
@@ -98,8 +97,7 @@ impl Leader<'_> {
     }
 
     /// Checks the request's bookmark (step 2). Returns its sequence number, or `None` if this node may no longer lead. The next write
-    /// gets a higher number. That matters if the bookmark is from before the recovery of a lost cell, whose numbers may have gone
-    /// further.
+    /// must exceed that number, which can be ahead of the database if a recovery lost some writes.
     pub(super) async fn check_bookmark(
         &self,
         catalogue: &Catalogue,
@@ -115,9 +113,9 @@ impl Leader<'_> {
             .map_err(|error| Failure::new(FailureKind::BadBookmark, error.to_string()))?;
         let check = || self.check_reached(catalogue, handle, wanted, deadline);
         match check().await {
-            // The bookmark may come from a follower that applied the log sooner, or from a newer leader. Confirm, and check again.
+            // The bookmark may come from a faster follower or a newer leader. Confirm leadership, and check again.
             Err(failure) if failure.kind == FailureKind::LostBookmark => {
-                if !unless_late(self.confirm_by_quorum(deadline).await, deadline)? {
+                if !or_timed_out(self.confirm_by_quorum(deadline).await, deadline)? {
                     return Ok(None);
                 }
                 Box::pin(check()).await?;
@@ -146,7 +144,7 @@ impl Leader<'_> {
         let position = || handle.database().position();
         if position().is_some_and(|at| !at.reached(&wanted)) {
             // A replica may have shown a transaction that the writer here has received but not applied.
-            within(deadline, handle.drained()).await?;
+            within(deadline, handle.wait_drained()).await?;
         }
         let Some(current) = position() else {
             return Ok(());
@@ -175,7 +173,7 @@ impl Leader<'_> {
         };
         let mut search = Search::new(
             &*self.history,
-            Deadline::after(OTHER_CELL_WAIT.min(deadline.remaining())),
+            Deadline::after(OTHER_CELL_TIMEOUT.min(deadline.remaining())),
         );
         let found = Box::pin(search.went_through(entry, query.state, query.end)).await;
         found.map_or(Lineage::Unknown, Lineage::from)

@@ -19,7 +19,7 @@ use super::Leader;
 use crate::failures::{read_failure, within};
 use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
-use crate::stall_timeout::{commit_deadline, step_deadline, unless_stalled};
+use crate::stall_timeout::{commit_deadline, step_deadline, with_stall_timeout};
 
 impl Leader<'_> {
     /// The bookmark of the state at a moment.
@@ -69,7 +69,7 @@ impl Leader<'_> {
         });
         let failure =
             |error| export_failure(error, |error| read_failure(error, uuid, deadline.limit));
-        let exported = unless_stalled(deadline, || progress.load(Ordering::Relaxed), exported);
+        let exported = with_stall_timeout(deadline, || progress.load(Ordering::Relaxed), exported);
         exported.await??.map_err(failure)?;
         let bookmark = found.bookmark(catalogue.bookmark_key());
         Ok(Exported { bookmark })
@@ -105,7 +105,7 @@ impl Leader<'_> {
             read_failure(error, uuid, limit)
         })?;
         if found.stay.uuid != uuid {
-            // A session may continue with this bookmark, so a state from before an undeletion gets the oldest possible position.
+            // The state belongs to the database's former UUID. Return the initial position, so that the bookmark is valid for the new one.
             position = genesis_position();
         }
         Ok(
@@ -149,7 +149,7 @@ impl Leader<'_> {
                 CompareError::Decode(_) => Failure::internal(error.to_string()),
             })
         });
-        let compared = unless_stalled(deadline, || progress.load(Ordering::Relaxed), compared);
+        let compared = with_stall_timeout(deadline, || progress.load(Ordering::Relaxed), compared);
         compared.await??.map(preview)
     }
 

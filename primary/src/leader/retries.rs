@@ -1,5 +1,5 @@
-//! Recognizes the retries that a database's own request table cannot: those of operations on a whole database, and those of
-//! writes whose database was deleted since. Both are in the catalogue's table of [`answers`].
+//! Deduplicates retries through the catalogue's table of [`answers`]. That covers the cases that a database's own request table
+//! cannot: operations on a whole database, such as creating it, and writes to a database that was since deleted.
 
 use tidemark_catalogue::answers::{self, AnswerRow, EarlierWrites};
 use tidemark_host::timestamp;
@@ -41,7 +41,7 @@ impl Leader<'_> {
             }
         };
         if earlier.ids.binary_search(&request).is_err() {
-            return self.check_all_are_known(earlier);
+            return self.check_ids_complete(earlier);
         }
         let text = "an earlier try of this request wrote to a database of this name, which was deleted afterwards. \
                     The request did not run again, and its first answer is no longer known. An undeleted database has \
@@ -49,7 +49,7 @@ impl Leader<'_> {
         Err(Failure::bad_request(text))
     }
 
-    fn check_all_are_known(&self, earlier: &EarlierWrites) -> Result<(), Failure> {
+    fn check_ids_complete(&self, earlier: &EarlierWrites) -> Result<(), Failure> {
         if earlier.cut_until_ms == 0 || earlier.cut_until_ms <= self.now_ms() {
             return Ok(());
         }

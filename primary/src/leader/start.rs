@@ -3,7 +3,7 @@
 //! 1. It waits until every writer has applied what earlier leaders committed. A read before that could miss a write.
 //! 2. It writes the catalogue if the cell is new, and reads it. A new cell started with `--home` first joins that cluster.
 //! 3. If the cell was restored, it records that ([`crate::recovered_cell`]). In a cluster of several cells, it then waits until it
-//!    has rejoined. A rehearsal becomes a cluster of its own instead.
+//!    has rejoined. A trial recovery (a rehearsal) becomes a cluster of its own instead.
 //! 4. It removes the files of databases that were deleted while it was down.
 
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use tidemark_protocol::{BookmarkKey, Epoch, Failure, LocalId, Seq, Statement, Te
 use super::{Leader, LeaderResources};
 use crate::error::PrimaryError;
 use crate::failures::not_leading;
-use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_ends, record_ends};
+use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_epoch_ends, record_ends};
 
 impl LeaderResources {
     /// Fails if this cell was recovered and has not rejoined, or was dropped from its cluster. Others may own its databases.
@@ -52,7 +52,7 @@ impl LeaderResources {
 impl Leader<'_> {
     async fn prepare(&self) -> Result<(), PrimaryError> {
         let handles = self.databases.all();
-        let drained = join_all(handles.iter().map(|handle| handle.drained())).await;
+        let drained = join_all(handles.iter().map(|handle| handle.wait_drained())).await;
         if drained.contains(&false) {
             return Err(PrimaryError::Files("a writer stopped".to_owned()));
         }
@@ -73,7 +73,8 @@ impl Leader<'_> {
             .map_err(PrimaryError::catalogue)?;
         if changes.is_none() {
             // Add the schema that numbers catalogue changes, which an earlier version lacked.
-            self.record(vec![statement(CHANGES_SCHEMA, [])]).await?;
+            self.commit_to_catalogue(vec![statement(CHANGES_SCHEMA, [])])
+                .await?;
         }
         let (got, newest) = (position(), handle.newest());
         if newest.is_some_and(|newest| got.is_none_or(|got| !got.reached(&newest))) {
@@ -97,9 +98,9 @@ impl Leader<'_> {
             settings::initialize(key, &self.config.region),
         ];
         statements.push(replicas::declare_complete(Epoch::FIRST));
-        statements.extend(self.membership.first_record().await);
+        statements.extend(self.membership.record_first_members().await);
         statements.extend(of_cells);
-        self.record(statements).await
+        self.commit_to_catalogue(statements).await
     }
 
     /// In a recovered cell, records where the old epochs ended, and that the members of the old cell have left.
@@ -110,20 +111,22 @@ impl Leader<'_> {
         }
         let ends = self.config.directory.join(ENDS_FILE);
         // If the file is missing, the epoch ends are already in the catalogue, or an earlier version made the restore.
-        if let Some(old) = read_ends(&ends)? {
+        if let Some(old) = read_epoch_ends(&ends)? {
             let next = self.context.feed.newest(LocalId::CATALOGUE);
             let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
-            self.record(record_ends(old, next.epoch)).await?;
+            self.commit_to_catalogue(record_ends(old, next.epoch))
+                .await?;
             ends.remove_file().map_err(PrimaryError::Restored)?;
         }
         let catalogue = self.catalogue.get();
         if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {
-            self.record(self.membership.record_alone()).await?;
+            self.commit_to_catalogue(self.membership.record_sole_member())
+                .await?;
         }
         if self.config.is_rehearsal {
             let key = BookmarkKey::new(self.context.environment.random.bytes16());
             let statements = self.cluster.begin_rehearsal(key);
-            self.record(statements.map_err(PrimaryError::catalogue)?)
+            self.commit_to_catalogue(statements.map_err(PrimaryError::catalogue)?)
                 .await?;
         } else if self.check_rejoined().is_err() {
             // The term cannot end during this wait, because no other voter can join before this node serves.
@@ -134,7 +137,7 @@ impl Leader<'_> {
         self.config.directory.sync().map_err(PrimaryError::Restored)
     }
 
-    async fn record(&self, statements: Vec<Statement>) -> Result<(), PrimaryError> {
+    async fn commit_to_catalogue(&self, statements: Vec<Statement>) -> Result<(), PrimaryError> {
         let written = self.write_catalogue(statements, None).await;
         written.map_err(PrimaryError::catalogue)?;
         self.catalogue.refresh().await

@@ -1,9 +1,10 @@
 //! Creates a database as a copy of a template, which may be in another cell.
 //!
-//! Unlike a branch, the copy reserves its name before it reads the template. From then on, listing databases by name pattern includes
-//! it. A rollout migrates the template and then lists the databases, so each copy either has the migration or is in that list.
+//! Unlike a branch, the copy reserves its name before it reads the template. That way it cannot miss a schema migration. A rollout
+//! migrates the template first, and then lists the databases to migrate, including reserved names. So the copy either starts with the
+//! migration, or is in that list.
 //!
-//! The content always goes through the log, so the copy's history does not depend on the template's.
+//! The content always goes through the Raft log, so the copy's history does not depend on the template's.
 
 use std::collections::HashSet;
 
@@ -50,7 +51,7 @@ impl Leader<'_> {
     ) -> Result<DatabaseInfo, Failure> {
         let (deadline, request) = (Deadline::of(&call), call.request);
         let _turn = self.lock_name(&from.name, step_deadline(deadline)).await?;
-        let before = self.created_before(&from.name, request);
+        let before = self.find_earlier_creation(&from.name, request);
         if let Some(created) = within(step_deadline(deadline), before).await?? {
             return Ok(created);
         }
@@ -69,7 +70,10 @@ impl Leader<'_> {
         if sabotage::reads_template_first() {
             early = Some(self.read_template(&template, deadline).await?);
         }
-        let creation = self.list_unfinished(&create).await.map_err(not_created)?;
+        let creation = self
+            .register_unfinished(&create)
+            .await
+            .map_err(not_created)?;
         let reserved = match self.reserve_name(creation, request).await? {
             Reservation::Granted(reserved) => reserved,
             Reservation::Before(created) => return Ok(created),
@@ -80,7 +84,7 @@ impl Leader<'_> {
                 None => self.read_template(&template, deadline).await,
             }
         };
-        // Check again: only after the reservation is the deletion of an earlier database of this name sure to be at the home cell.
+        // Check again: the home cell is only sure to have recorded an earlier deletion of this name once it has granted the name.
         let ((), content) = tokio::try_join!(self.check_not_deleted(&from), read)?;
         let mut statements = Vec::new();
         if let Some((origin, pages)) = content {
@@ -150,7 +154,7 @@ impl Leader<'_> {
             if position.seq == Seq::ZERO {
                 return Ok(None);
             }
-            let state = self.history.open_alone(&found, deadline).await?;
+            let state = self.history.open_without_copy(&found, deadline).await?;
             if logged_bytes(state.pages().hashes().len()) > RECORD_BYTES_MAX {
                 let text = format!(
                     "it has more than the {RECORD_BYTES_MAX} bytes that the log takes at once; create a branch instead"

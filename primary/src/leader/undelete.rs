@@ -1,8 +1,7 @@
 //! Brings a deleted database back from its history.
 //!
-//! The database gets a new UUID. Nodes apply a deletion at different times, and log entries of the old database must not be mistaken
-//! for those of the new one. The catalogue records the former local id, under which the older history stays. Each undeletion removes
-//! the records whose history has expired.
+//! The database gets a new UUID, so that a lagging node cannot confuse its Raft log entries with those of the deleted one. The
+//! catalogue links it to its former id, under which its older history is stored. Each undelete also prunes expired links.
 
 use std::sync::Arc;
 
@@ -41,10 +40,10 @@ impl Leader<'_> {
         request: Option<RequestId>,
     ) -> Result<Plan, Failure> {
         let catalogue = self.catalogue_without(uuid)?;
-        let deleted = self.history.deleted_as(uuid).await?;
+        let deleted = self.history.find_deletion_by_uuid(uuid).await?;
         let (database, entry) = (deleted.entry.id, deleted.entry);
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
-        if let Some(created) = self.created_before(&name, request).await? {
+        if let Some(created) = self.find_earlier_creation(&name, request).await? {
             return Ok(Plan::Done(created));
         }
         let create = with_settings_of(&entry, name, entry.attributes.of_undeleted(uuid));
@@ -90,7 +89,7 @@ impl Leader<'_> {
     /// The name that a deleted database had.
     pub(crate) async fn former_name(&self, database: DatabaseId) -> Result<String, Failure> {
         self.catalogue_without(database)?;
-        let deleted = self.history.deleted_as(database).await?;
+        let deleted = self.history.find_deletion_by_uuid(database).await?;
         Ok(deleted.entry.final_name().to_owned())
     }
 

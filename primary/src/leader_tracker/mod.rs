@@ -18,7 +18,7 @@ use crate::config::PrimaryConfig;
 use crate::failures::not_leading;
 
 /// The retry delay suggested to clients while no majority can be reached.
-pub(crate) const OUTAGE_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct LeaderTracker {
@@ -27,7 +27,7 @@ pub(crate) struct LeaderTracker {
     /// The term in which this node serves: it leads, and has applied all that earlier leaders committed.
     pub(crate) serving: watch::Sender<Option<Term>>,
     pub(crate) contact: QuorumContact,
-    /// The check that this cell was not replaced. With several cells, a leader answers clients only once it has passed.
+    /// The check that no recovered cell has replaced this one. With several cells, a leader serves only after it passes.
     pub(crate) check: Arc<ReplacementCheck>,
     stop: CancellationToken,
 }
@@ -64,7 +64,7 @@ impl LeaderTracker {
     }
 
     /// Waits until the leader of `term` has checked that its cell was not replaced. Fails if the term ends first.
-    pub(crate) async fn passes_check(&self, term: Term) -> bool {
+    pub(crate) async fn wait_replacement_check(&self, term: Term) -> bool {
         let mut serving = self.serving.subscribe();
         tokio::select! {
             biased;
@@ -108,7 +108,7 @@ impl LeaderTracker {
             return not_leading();
         }
         let text = "the cell has no leader: a majority of its voters cannot be reached";
-        Failure::unavailable(text).retry_after(OUTAGE_WAIT)
+        Failure::unavailable(text).retry_after(OUTAGE_RETRY_DELAY)
     }
 
     /// Waits until this node serves or knows the leader, but not beyond `limit` or the time that an election takes.

@@ -1,8 +1,8 @@
 //! Tracks this node's last contact with a majority, to distinguish an election, which is worth waiting for, from an outage.
 //!
-//! A leader has contact while a majority answers it, and a follower while it hears from the leader. The value is polled
-//! from consensus, so it trails by up to [`POLL_EVERY`]. The contact may look older than it is, but never newer. No guarantee
-//! depends on it: [`Consensus::confirm`] decides whether the leader may answer.
+//! A leader has contact while a majority answers it, and a follower while it hears from the leader. The value is polled from
+//! consensus, so it trails by up to [`POLL_EVERY`]. The contact may look older than it is, but never newer. It is only a hint:
+//! [`Consensus::confirm`] decides whether the leader may answer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,8 +23,8 @@ const STALE_AFTER: Duration = Duration::from_millis(900);
 /// After this long without quorum contact, a new leader should be serving. Allows for one extra election round.
 const ELECTED_AFTER: Duration = Duration::from_secs(2);
 
-/// Returns by how much the lease and the election timeouts are stretched: 1, unless a test must prevent spurious elections on a busy
-/// machine. It is no setting, because a lease is safe only if all voters agree on it.
+/// Returns the multiplier for the lease and election timeouts. It is 1, except in tests that must avoid spurious elections. It is not
+/// configurable, because all voters must use the same lease.
 pub(crate) fn timeouts_factor() -> u32 {
     fail_point!("primary::long_timeouts", |factor: Option<String>| {
         factor.and_then(|it| it.parse().ok()).unwrap_or(1)
@@ -83,20 +83,21 @@ impl QuorumContact {
 
     /// Whether the contact is so recent that no other node can have been elected.
     pub(crate) fn is_fresh(&self) -> bool {
-        sabotage::ignores_lease() || self.silence() < STALE_AFTER * timeouts_factor()
+        sabotage::ignores_lease() || self.time_since_contact() < STALE_AFTER * timeouts_factor()
     }
 
     /// Whether the contact is so recent that a leader's lease will last a little longer.
     pub(crate) fn is_steady(&self) -> bool {
-        sabotage::ignores_lease() || self.silence() < LEASE_ENDS_AFTER * timeouts_factor()
+        sabotage::ignores_lease()
+            || self.time_since_contact() < LEASE_ENDS_AFTER * timeouts_factor()
     }
 
     /// How much longer it is worth waiting for a leader. It is zero once an election should be over.
     pub(crate) fn election_wait(&self) -> Duration {
-        (ELECTED_AFTER * timeouts_factor()).saturating_sub(self.silence())
+        (ELECTED_AFTER * timeouts_factor()).saturating_sub(self.time_since_contact())
     }
 
-    fn silence(&self) -> Duration {
+    fn time_since_contact(&self) -> Duration {
         let last = Duration::from_micros(self.last_us.load(Ordering::Relaxed));
         self.begun.elapsed().saturating_sub(last)
     }

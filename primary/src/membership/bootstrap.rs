@@ -1,11 +1,11 @@
 //! Bootstraps a cell of several voters.
 //!
-//! Every voter has the same list of first voters, and asks all others in rounds. The voter with the lowest id initializes the cell
-//! when, in one round, all others answer with an empty log and the same list. The first membership has the incarnation of each. The
-//! others wait until it contacts them.
+//! Every voter has the same list of first voters, and polls all others. The voter with the lowest id initializes the cell when, in
+//! one round, all others answer with an empty Raft log and the same list. The first membership records each voter's incarnation, the
+//! random id of its data directory. The others wait until it contacts them.
 //!
-//! All voters are needed once, because a new voter looks like one that has lost its disk. A majority of empty logs could be two nodes
-//! that voted, acknowledged entries and lost them. A node stops if it finds that the cell has begun with its id and another
+//! A majority is not enough for this, because a new voter looks like one that has lost its disk. A majority of empty logs could be
+//! two nodes that voted, acknowledged entries and lost them. A node stops if it finds that the cell has begun with its id and another
 //! incarnation.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use super::Membership;
 use crate::error::MembershipError;
 
 /// The interval between two rounds of polling the other voters.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Log messages about missing voters repeat after this many rounds.
 const LOG_EVERY_ROUNDS: u32 = 120;
 
@@ -52,12 +52,12 @@ impl Membership {
             incarnation: self.config.incarnation,
             voters: &voters,
         };
-        let mut rounds = interval(ASK_EVERY);
+        let mut rounds = interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waited_for = Vec::new();
         for round in 0_u32.. {
             rounds.tick().await;
-            if self.has_begun().await? {
+            if self.is_bootstrapped().await? {
                 return Ok(());
             }
             let answers = self.ask_all(&voters, round).await;
@@ -81,7 +81,7 @@ impl Membership {
     }
 
     /// Whether this node's Raft log has a membership.
-    pub(super) async fn has_begun(&self) -> Result<bool, MembershipError> {
+    pub(super) async fn is_bootstrapped(&self) -> Result<bool, MembershipError> {
         self.consensus.is_initialized().await.map_err(cannot_begin)
     }
 

@@ -21,7 +21,7 @@ impl Membership {
     ) -> Result<(BookmarkKey, Vec<Statement>), PrimaryError> {
         let joined = async {
             self.check_versions().await?;
-            // The members cannot change before the cell serves.
+            // The first member is a stable choice of founder, because the membership cannot change before the cell serves.
             let founder = self.cell_members().first().map(|first| first.incarnation);
             cluster.join(founder.ok_or_else(not_leading)?).await
         };
@@ -108,7 +108,7 @@ impl OwnCell for Membership {
     fn voters(&self) -> Result<Vec<CellVoter>, Failure> {
         let mut members = self.cell_members();
         if let [alone] = members.as_mut_slice() {
-            // Use the configured address: the log has the one from the first start, which a lone voter is free to change.
+            // Use the configured address: the Raft log has the one from the first start, which a lone voter is free to change.
             alone.url = self.config.this_member().1.address;
         }
         let voter = |CellMember {

@@ -1,6 +1,6 @@
-//! Changes of the membership, on the leader: a join, a removal, a handover. One runs at a time.
+//! Changes of the membership, on the leader: a join, a removal, a leadership transfer. One runs at a time.
 //!
-//! A change runs to its end even if its client is gone, because half a change is a joint membership that needs two
+//! A change runs to its end even if its client is gone, because stopping halfway would leave Raft in joint consensus, which needs two
 //! majorities. If a leader dies during a change, the client asks its successor again.
 //!
 //! The leader refuses a change unless more than half of the new voters answer it. An operator can override that with
@@ -29,14 +29,14 @@ const LAG_MAX: u64 = 2048;
 /// A member that is silent for this long counts as down. It is several heartbeats, and longer than an election.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// How long a membership change waits for the previous one to end.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one membership change.
-const CHANGE_WAIT: Duration = Duration::from_secs(8);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for a leadership transfer.
-const TRANSFER_WAIT: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
-    /// Advances a node's join by one step: first to learner, then to voter. The node asks until it votes.
+    /// Advances a node's join by one step: first to learner, then to voter. The node repeats its request until it is a voter.
     pub(super) async fn admit(
         self: &Arc<Self>,
         mut request: JoinRequest,
@@ -53,12 +53,12 @@ impl Membership {
         }
         match self.cell_member(request.node) {
             Some(member) => {
-                same_incarnation(&member, &request)?;
+                check_incarnation(&member, &request)?;
                 if !member.voter {
                     self.check_joiner(&request)?;
                 }
                 let answer = answer(&member);
-                if member.voter || !self.may_vote(&member) {
+                if member.voter || !self.is_promotable(&member) {
                     return Ok(answer);
                 }
             }
@@ -94,15 +94,15 @@ impl Membership {
             fail::fail_point!("primary::before_learner");
             let added = self
                 .consensus
-                .add_learner(request.node, member, CHANGE_WAIT);
+                .add_learner(request.node, member, CHANGE_TIMEOUT);
             added.await.map_err(|error| refusal(&error))?;
             return Ok(JoinAnswer {
                 state: JoinState::Learner,
                 behind: None,
             });
         };
-        same_incarnation(&member, request)?;
-        if member.voter || !self.may_vote(&member) {
+        check_incarnation(&member, request)?;
+        if member.voter || !self.is_promotable(&member) {
             return Ok(answer(&member));
         }
         self.check_capacity(request)?;
@@ -197,7 +197,7 @@ impl Membership {
     }
 
     pub(super) async fn transfer_to(&self, to: Option<NodeId>) -> Result<NodeId, CellRefusal> {
-        let transferred = self.consensus.transfer(to, TRANSFER_WAIT).await;
+        let transferred = self.consensus.transfer(to, TRANSFER_TIMEOUT).await;
         let leader = transferred.map_err(|error| refusal(&error))?;
         Ok(leader.node)
     }
@@ -214,14 +214,17 @@ impl Membership {
 
     async fn change(&self, add: Option<NodeId>, remove: Option<NodeId>) -> Result<(), CellRefusal> {
         let (add, remove) = (BTreeSet::from_iter(add), BTreeSet::from_iter(remove));
-        let changed = self.consensus.change_voters(add, remove, CHANGE_WAIT).await;
+        let changed = self
+            .consensus
+            .change_voters(add, remove, CHANGE_TIMEOUT)
+            .await;
         changed.map_err(|error| refusal(&error))
     }
 
     pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, CellRefusal> {
-        let locked = timeout(LOCK_WAIT, self.change.lock()).await;
+        let locked = timeout(LOCK_TIMEOUT, self.change.lock()).await;
         locked.map_err(|_| {
-            let text = format!("another change of the members took longer than {LOCK_WAIT:?}");
+            let text = format!("another change of the members took longer than {LOCK_TIMEOUT:?}");
             CellRefusal::new(CellRefusalCode::Changing, text)
         })
     }
@@ -260,7 +263,7 @@ impl Membership {
     }
 
     /// Whether a learner is alive and has nearly caught up.
-    fn may_vote(&self, learner: &CellMember) -> bool {
+    fn is_promotable(&self, learner: &CellMember) -> bool {
         self.is_alive(learner) && learner.behind.is_some_and(|behind| behind <= LAG_MAX)
     }
 
@@ -292,7 +295,7 @@ impl Membership {
     }
 }
 
-fn same_incarnation(member: &CellMember, request: &JoinRequest) -> Result<(), CellRefusal> {
+fn check_incarnation(member: &CellMember, request: &JoinRequest) -> Result<(), CellRefusal> {
     if member.incarnation == request.incarnation {
         return Ok(());
     }

@@ -1,7 +1,7 @@
-//! Keeps this voter's [`SteadyClock`](tidemark_host::SteadyClock) at the cell's time.
+//! Keeps this voter's [`SteadyClock`](tidemark_host::SteadyClock) in sync with the other voters' clocks.
 //!
-//! Each answer to a probe has the member's clocks, and the clock steps (jumps) that are not in the catalogue yet. So the leader can
-//! record the steps of its predecessors too.
+//! Members probe each other regularly. Each response has the member's clock readings, and any clock jumps (*steps*) not yet saved in
+//! the catalogue. The leader saves those, including the jumps of earlier leaders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::Membership;
 use crate::clock_file;
 
-/// How often to check whether the clock's state must be stored, or its steps recorded.
+/// How often to check whether the clock's state must be stored, or its jumps saved in the catalogue.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl Membership {
@@ -56,20 +56,20 @@ impl Membership {
         }
     }
 
-    /// Tries to confirm the time before this node leads. It leads even if that fails, because writes do not depend on the time.
+    /// Tries to verify this node's clock against the other voters' before it leads. It leads even if that fails.
     pub(crate) async fn prepare_clock_to_lead(&self) {
         if !self.clock.is_confirmed() {
             self.probe_members().await;
         }
         self.clock.note_leading();
-        // If no other voter has checked the time, persist it, so that a crash cannot hide its use. A normal failover skips this.
+        // Persist an unverified clock before using it, so that its use is known after a crash. A normal failover skips this.
         if !self.clock.is_confirmed() || !self.consensus.has_other_voters() {
             self.store_clock().await;
         }
     }
 
-    /// Periodically stores the clock's state, and records its steps in the catalogue. Never returns.
-    pub(super) async fn keep_clock_on_record(self: Arc<Self>) {
+    /// Periodically stores the clock's state, and records its jumps in the catalogue. Never returns.
+    pub(super) async fn persist_clock_loop(self: Arc<Self>) {
         loop {
             self.store_clock().await;
             self.record_clock_steps().await;
@@ -105,12 +105,12 @@ impl Membership {
         let Some((steps, term)) = steps.filter(|it| !it.is_empty()).zip(self.tracker.term()) else {
             return;
         };
-        // Keep clock steps beyond the retention, because histories and backups keep states somewhat longer than required.
+        // Keep clock jumps beyond the retention, because histories and backups keep states somewhat longer than required.
         let kept = self.config.history.saturating_add(crate::config::HISTORY);
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
         let horizon_ms = self.clock.expiry_ms().saturating_sub(kept_ms);
         let statements = settings::record_clock_steps(&steps, horizon_ms);
-        if let Err(error) = self.write_record(statements, term).await {
+        if let Err(error) = self.write_catalogue(statements, term).await {
             tracing::debug!(%error, "a step of the time is not on record yet");
         }
     }

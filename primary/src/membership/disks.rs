@@ -7,15 +7,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Membership;
 use crate::leader_tracker::timeouts_factor;
-use crate::pipeline::DiskRoom;
+use crate::pipeline::DiskAccounting;
 
 /// How often this node checks its free disk space.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// How long disk space must favour another voter before a handover. A leader's own work fills its disk briefly, and would do the same
-/// to its successor. Writes wait during a handover, so this is also the pause after one that has failed.
-const HANDOVER_WAIT: Duration = Duration::from_secs(10);
-/// Replaces `HANDOVER_WAIT` if another program has filled the disk.
-const URGENT_WAIT: Duration = Duration::from_millis(500);
+/// How long the leader's disk must stay nearly full before leadership is transferred, so that brief peaks are ignored. Also the pause
+/// after a failed transfer, because each transfer stalls writes.
+const HANDOVER_DELAY: Duration = Duration::from_secs(10);
+/// The shorter delay before a leadership transfer if another program has filled the disk.
+const URGENT_HANDOVER_DELAY: Duration = Duration::from_millis(500);
 /// The shortest interval between two probes of free disk space that writes trigger.
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
 
@@ -37,16 +37,16 @@ impl Membership {
             }
             let own = self.consensus.disk_space();
             let gauge = &context.metrics.disk_room;
-            gauge.set(i64::try_from(own.for_growth()).unwrap_or(i64::MAX));
+            gauge.set(i64::try_from(own.free_for_growth()).unwrap_or(i64::MAX));
             let better = self
                 .tracker
                 .serves()
                 .then(|| room.better_leader(&self.consensus, own));
-            let is_urgent = DiskRoom::is_filled_by_another(&self.consensus);
+            let is_urgent = DiskAccounting::is_filled_externally(&self.consensus);
             let wait = if is_urgent {
-                URGENT_WAIT
+                URGENT_HANDOVER_DELAY
             } else {
-                HANDOVER_WAIT
+                HANDOVER_DELAY
             };
             match better.flatten() {
                 Some(_) if fit_at.elapsed() < wait * factor => {}
@@ -55,7 +55,7 @@ impl Membership {
                     if let Err(error) = self.hand_over_to(to).await {
                         tracing::warn!(%error, %to, "leadership was not handed over");
                     }
-                    fit_at = Instant::now() + HANDOVER_WAIT;
+                    fit_at = Instant::now() + HANDOVER_DELAY;
                 }
                 None => fit_at = Instant::now(),
             }

@@ -1,8 +1,7 @@
-//! How this node joins a running cell.
+//! Joins this node to a running cell.
 //!
-//! It sends the same request to the leader every half second until it votes. A node that does not lead answers with the
-//! leader's address. The leader first adds the node as a learner, and gives it a vote once it has nearly all of the log.
-//! A node that restarts meanwhile continues to ask, unless it already votes.
+//! The node sends a join request every half second, and follows redirects to the leader. The leader adds it as a Raft learner, and
+//! promotes it to voter once it has nearly caught up. The requests continue, even after a restart, until the node is a voter.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +22,7 @@ const LOG_EVERY_TRIES: u32 = 60;
 impl Membership {
     /// Joins the cell, and returns once this node is a voter.
     pub(super) async fn join(&self, join: &Join) -> Result<(), MembershipError> {
-        if self.votes() {
+        if self.is_voter() {
             return Ok(());
         }
         self.sync_clock_with(&join.url).await;
@@ -70,7 +69,7 @@ impl Membership {
                     };
                     match leader {
                         Some(leader) => targets.prefer(leader),
-                        None => targets.add(self.others().into_iter()),
+                        None => targets.add(self.peer_urls().into_iter()),
                     }
                 }
             }
@@ -78,8 +77,8 @@ impl Membership {
         unreachable!("it asks for ever")
     }
 
-    /// Whether this node is a voter, according to its own log.
-    fn votes(&self) -> bool {
+    /// Whether this node is a voter, according to its own Raft log.
+    fn is_voter(&self) -> bool {
         let this = self.config.node;
         let members = self.consensus.members();
         let mut voters = members.members.iter().filter(|member| member.voter);

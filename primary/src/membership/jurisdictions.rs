@@ -1,19 +1,18 @@
-//! Keeps every member within the jurisdictions of the cell's databases. Each voter and learner holds all of them.
+//! Enforces data residency. A database's *jurisdiction* is the set of regions that may store it. Every member stores all databases of
+//! its cell, so it must be inside all their jurisdictions.
 //!
-//! 1. The leader puts each member's region on record in the catalogue. So it knows the region of a member that is down.
-//! 2. The leader lists a database with a jurisdiction only if all members lie in it. Branches and undeletions are listed in the
-//!    same way.
-//! 3. The leader admits a node only if the node lies in the jurisdictions of all databases.
-//! 4. A member whose region differs from its record checks the same before it accepts a message. Its own catalogue may be
-//!    old, so it asks the others. If none answers, it starts, and stops as soon as a leader reports such a database.
-//! 5. Deleted databases do not block a node from joining, but their pages must not reach it. So the leader purges its log before it
-//!    admits a node from outside a jurisdiction. The others do so when they see that learner, since one of them may lead next. The
-//!    node does not fetch the history of such databases.
+//! 1. The leader records each member's region in the catalogue, so that it is known even while the member is down.
+//! 2. The leader creates, branches or undeletes a database only if all members are inside its jurisdiction.
+//! 3. The leader admits a node only if it is inside the jurisdictions of all databases.
+//! 4. A member that restarts in a new region makes that check itself. It asks its peers, as its catalogue may be stale. If none
+//!    responds, it starts, and shuts down if a leader later reports a violation.
+//! 5. A deleted database does not block a join, but its pages must not reach a node outside its jurisdiction. So the leader purges
+//!    its Raft log first, followers purge theirs when they see the learner, and the node does not fetch that database's history.
 //!
 //! The lock `placement` keeps step 2 from running during step 3 or a change of the recorded regions.
 //!
-//! A member without a record is recorded where it is. So a cell can start although the first release left it with a member outside a
-//! jurisdiction, and so does a cell that was restored elsewhere. The leader warns, and so does `tidemark voters status`.
+//! A member with no recorded region is accepted anywhere, so that a cell from the first release, or one restored elsewhere, can
+//! start. The leader and `tidemark voters status` then warn of any violation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +32,8 @@ use crate::error::MembershipError;
 
 /// The interval between probes of the members. It is far shorter than the idle timeout of their connections.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// Timeout for a purge of the log, which checkpoints all open databases.
-const PURGE_WAIT: Duration = Duration::from_secs(60);
+/// Timeout for a purge of the Raft log, which checkpoints all open databases.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Membership {
     /// Probes the members and records their regions. Returns when this node must stop, as after a forbidden change of region.
@@ -137,7 +136,7 @@ impl Membership {
         Err(CellRefusal::new(CellRefusalCode::BadRequest, text))
     }
 
-    /// Purges the log if it may have pages of a deleted database that must not reach a new node in `region`.
+    /// Purges the Raft log if it may have pages of a deleted database that must not reach a new node in `region`.
     pub(super) async fn purge_log_for(
         &self,
         node: NodeId,
@@ -154,7 +153,7 @@ impl Membership {
         if !regions.jurisdictions().into_iter().any(is_first_outside) {
             return Ok(());
         }
-        let purged = self.consensus.purge_applied(PURGE_WAIT).await;
+        let purged = self.consensus.purge_applied(PURGE_TIMEOUT).await;
         purged.map_err(|error| {
             let text = format!("the log must be purged before node {node} joins: {error}");
             CellRefusal::new(CellRefusalCode::TimedOut, text)
@@ -183,7 +182,7 @@ impl Membership {
         let internal = |reason: String| CellRefusal::new(CellRefusalCode::Internal, reason);
         let handle = self.databases.handle(LocalId::CATALOGUE).await;
         let handle = handle.map_err(|failure| internal(failure.message))?;
-        handle.drained().await;
+        handle.wait_drained().await;
         let refreshed = self.catalogue.refresh().await;
         refreshed.map_err(|error| internal(error.to_string()))
     }
@@ -245,11 +244,11 @@ impl Membership {
         if statements.is_empty() {
             return Ok(());
         }
-        self.write_record(statements, term).await
+        self.write_catalogue(statements, term).await
     }
 
-    /// The statements that update the recorded regions. They leave out a move out of a jurisdiction, since that member
-    /// stops.
+    /// Returns the statements that update the members' recorded regions. Skips a member whose new region violates a jurisdiction,
+    /// because that member will shut down.
     pub(crate) fn regions_to_record(&self) -> Vec<Statement> {
         let known = self.location();
         let update = |member: &MemberStatus| {

@@ -1,8 +1,7 @@
-//! The catalogue's table `members`, which has every incarnation that ever was in the cell.
+//! The catalogue's table `members`, which lists all past and present members, so that no node id is ever reused.
 //!
-//! The log's membership drops the nodes that left. This table does not, so no id is used twice. The first leader writes the first
-//! members together with the catalogue. Later, a row is written before the node enters the membership, and `left_at` before it
-//! leaves. A member's region is a setting ([`super::jurisdictions`]).
+//! Raft's own membership has only the present ones. A row is written before its node joins that membership, and its `left_at` before
+//! the node leaves. The first rows are written with the catalogue. Regions are stored separately ([`super::jurisdictions`]).
 
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::members::{self, set_region};
@@ -14,7 +13,7 @@ use super::Membership;
 
 impl Membership {
     /// The statements that record the members of a new cell, and their regions.
-    pub(crate) async fn first_record(&self) -> Vec<Statement> {
+    pub(crate) async fn record_first_members(&self) -> Vec<Statement> {
         let (now, mut statements) = (self.timestamp(), Vec::new());
         for member in self.consensus.members().members {
             let (node, url) = (member.node, &member.address);
@@ -25,7 +24,7 @@ impl Membership {
         statements
     }
 
-    /// Whether `catalogue` lists this node as a member. If so, it also has the epoch ends of the restore that began this cell.
+    /// Whether `catalogue` lists this node, with its current data directory, as a member. If so, any restore is already recorded.
     pub(crate) fn is_member_in(&self, catalogue: &Catalogue) -> bool {
         let member = catalogue.member(self.config.node);
         member.is_some_and(|member| member.incarnation == self.config.incarnation)
@@ -54,19 +53,19 @@ impl Membership {
                      empty directory"
                 )),
                 None if statements.is_empty() => Ok(()),
-                None => self.write_record(statements, term).await,
+                None => self.write_catalogue(statements, term).await,
             },
             None => {
                 let now = self.timestamp();
                 let row = members::join(node, request.incarnation, &request.url, &now);
                 statements.push(row);
-                self.write_record(statements, term).await
+                self.write_catalogue(statements, term).await
             }
         }
     }
 
     /// The statements that record this node as the only member.
-    pub(crate) fn record_alone(&self) -> Vec<Statement> {
+    pub(crate) fn record_sole_member(&self) -> Vec<Statement> {
         let (now, (node, member)) = (self.timestamp(), self.config.this_member());
         let mut statements = members::replace_all(node, member.incarnation, &member.address, &now);
         statements.push(set_region(member.incarnation, &self.config.region));
@@ -75,10 +74,10 @@ impl Membership {
 
     pub(super) async fn record_leave(&self, node: NodeId, term: Term) -> Result<(), CellRefusal> {
         let leave = members::leave(node, &self.timestamp());
-        self.write_record(vec![leave], term).await
+        self.write_catalogue(vec![leave], term).await
     }
 
-    pub(super) async fn write_record(
+    pub(super) async fn write_catalogue(
         &self,
         statements: Vec<Statement>,
         term: Term,

@@ -3,8 +3,8 @@
 //! ```text
 //! empty log ── alone ────────────> the node begins the cell itself
 //!           ── voters listed ────> bootstrap: all of them answer once, and the lowest id begins the cell
-//!           ── configured to join > join: the node asks the leader until it votes
-//! log begun ─────────────────────> the log says who votes
+//!           ── configured to join > join: the node asks the leader until it is a voter
+//! log begun ─────────────────────> the Raft log lists the voters
 //! ```
 //!
 //! Invariants:
@@ -12,8 +12,8 @@
 //! - A node id always names the same data directory, identified by its random incarnation. The membership in the log has each
 //!   member's incarnation, and the catalogue's table `members` has every incarnation there ever was. A node that comes with a known
 //!   id and another incarnation is refused and stops, because it may have lost a vote or an entry.
-//! - The catalogue records a join or a removal before the log's membership changes. If the leader dies in between, the
-//!   next one repeats the change, and no id is forgotten.
+//! - The catalogue records a join or a removal before Raft's membership changes. If the leader dies in between, the next one repeats
+//!   the change, and no id is forgotten.
 
 mod bootstrap;
 mod cells;
@@ -79,7 +79,7 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// `votes` is the client for Raft's vote requests. Probes share its connections.
+    /// Creates the membership manager. `votes` is the client for Raft's vote requests, whose connections the probes reuse.
     pub(crate) fn new(
         config: Arc<PrimaryConfig>,
         environment: &Environment,
@@ -131,9 +131,9 @@ impl Membership {
         self.check_home()?;
         let this = || Arc::clone(self);
         tasks.spawn("watch the members' regions", this().watch_regions());
-        tasks.spawn("lead in the wanted region", this().follow_lead_in());
+        tasks.spawn("lead in the wanted region", this().enforce_leader_region());
         tasks.spawn("watch the voters' disks", this().watch_disks());
-        tasks.spawn("keep the time on record", this().keep_clock_on_record());
+        tasks.spawn("keep the time on record", this().persist_clock_loop());
         let this = this();
         tasks.spawn("enter the cell and watch for removal", async move {
             let entered = match &this.config.join {

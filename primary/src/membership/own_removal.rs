@@ -1,8 +1,8 @@
-//! How a node finds out that it was removed from its cell.
+//! Detects that this node was removed from its cell.
 //!
-//! The leader sends a removed node nothing more, and the node would stand for election for ever. So each node that does
-//! not lead asks now and then whether the leader still lists it. It asks at once if its own log says that it was removed.
-//! Only the leader's answer counts, because a log that is catching up passes through old memberships.
+//! The leader stops contacting a removed node, which would then start elections for ever. So each follower periodically asks the
+//! leader whether it is still a member, and at once if its own Raft log no longer lists it. That log alone is no proof: while
+//! catching up, it passes through old memberships.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::Membership;
 use crate::error::MembershipError;
 
-/// The time between two checks of this node's own log.
+/// The time between two checks of this node's own Raft membership.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// While its own log lists it as a member, the node queries the leader once per this many checks: every 10 s.
+/// While its own Raft log lists it as a member, the node queries the leader once per this many checks: every 10 s.
 const CHECKS_PER_QUERY: u32 = 5;
 
 impl Membership {
@@ -40,18 +40,18 @@ impl Membership {
     }
 
     async fn ask_whether_listed(&self) -> Result<(), MembershipError> {
-        for url in self.others() {
+        for url in self.peer_urls() {
             let Ok(answer) = self.peers.introduction(&url).await else {
                 continue;
             };
             if answer.leading && answer.term >= self.consensus.leadership().borrow().term {
-                return self.listed_by(&answer);
+                return self.check_listed_by(&answer);
             }
         }
         Ok(())
     }
 
-    fn listed_by(&self, leader: &CellIntroduction) -> Result<(), MembershipError> {
+    fn check_listed_by(&self, leader: &CellIntroduction) -> Result<(), MembershipError> {
         let (node, ours) = (self.config.node, self.config.incarnation);
         let known = leader.members.iter().find(|member| member.node == node);
         match known {
@@ -66,7 +66,7 @@ impl Membership {
     }
 
     /// The URLs of the other members, the leader first.
-    pub(super) fn others(&self) -> Vec<String> {
+    pub(super) fn peer_urls(&self) -> Vec<String> {
         let leader = self.consensus.leadership().borrow().leader.clone();
         let leader = leader.map(|leader| leader.node);
         let mut others = self.consensus.members().members;

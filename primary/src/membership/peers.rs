@@ -19,9 +19,9 @@ use tidemark_protocol::{NodeId, Region};
 use crate::config::PrimaryConfig;
 
 /// Timeout for fetching a node's description.
-const INTRODUCTION_WAIT: Duration = Duration::from_secs(2);
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a join request. It exceeds the leader's own timeouts.
-const JOIN_WAIT: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Every node's response at this path names its region and id in a header, even if the node is not ready.
 const READY_PATH: &str = "/ready";
 /// The size limit of a response, which lists at most a few members.
@@ -73,7 +73,7 @@ impl Peers {
 
     /// Asks a node to describe itself.
     pub(super) async fn introduction(&self, url: &str) -> Result<CellIntroduction, PeerError> {
-        call(url, self.client.get(url, CELL_PATH), INTRODUCTION_WAIT).await
+        call(url, self.client.get(url, CELL_PATH), INTRODUCTION_TIMEOUT).await
     }
 
     /// Like [`Peers::introduction`], on a connection that stays open.
@@ -81,13 +81,13 @@ impl Peers {
         &self,
         url: &str,
     ) -> Result<CellIntroduction, PeerError> {
-        call(url, self.pooled.get(url, CELL_PATH), INTRODUCTION_WAIT).await
+        call(url, self.pooled.get(url, CELL_PATH), INTRODUCTION_TIMEOUT).await
     }
 
     /// Fetches the region of a node that runs 0.1.0, which reports it only in the `SERVED_BY` response header.
     pub(super) async fn region_from_header(&self, node: NodeId, url: &str) -> Option<Region> {
         let request = self.pooled.get(url, READY_PATH);
-        let answer = request.exchange(INTRODUCTION_WAIT, ANSWER_BYTES_MAX);
+        let answer = request.exchange(INTRODUCTION_TIMEOUT, ANSWER_BYTES_MAX);
         let answer = answer.await.ok()?;
         let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
         let region = signature.strip_suffix(&format!("/primary/{node}"))?;
@@ -103,7 +103,7 @@ impl Peers {
         let body = serde_json::to_vec(join).expect("plain fields");
         let request = self.client.post(url, JOIN_PATH, body);
         let request = request.header(CONTENT_TYPE.as_str(), "application/json");
-        call(url, request, JOIN_WAIT).await
+        call(url, request, JOIN_TIMEOUT).await
     }
 }
 

@@ -1,11 +1,10 @@
-//! Moves the leadership to the region that the operator wants: `--lead-in`.
+//! Transfers leadership to the region that the operator has set with `--lead-in`.
 //!
-//! The leader hands over to a voter that is [preferred](is_preferred) and has kept up for some time. Under load a distant voter always
-//! lacks the newest entries. So it keeps up if it answers, and has at each check what the leader had at the check before.
+//! The target must be [preferred](is_preferred), and must have kept up for some time: at each check, it must have the log entries
+//! that the leader had at the previous check. That allows for the normal lag of a distant voter.
 //!
-//! The leadership never goes round in a circle, however the voters are configured: it goes only to a voter that prefers no other
-//! region, and from there at most to one that names its own region, where it stays. If a handover fails, or the leadership comes back
-//! at once, the leader waits twice as long before the next one.
+//! Conflicting settings cannot cause a loop: a target never prefers another region, and a leader that prefers its own region keeps
+//! the leadership. The delay doubles if a transfer fails, or if leadership returns at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ const WAIT_FACTOR_MAX: u32 = 16;
 
 impl Membership {
     /// Transfers leadership whenever this node leads and a voter in the preferred region has kept up.
-    pub(super) async fn follow_lead_in(self: Arc<Self>) {
+    pub(super) async fn enforce_leader_region(self: Arc<Self>) {
         let mut serving = self.tracker.serving.subscribe();
         let wait = self.config.lead_in_wait;
         let mut backoff = Backoff::new(wait, wait * WAIT_FACTOR_MAX);
@@ -93,7 +92,7 @@ impl Membership {
     }
 }
 
-/// Whether `voter` should lead instead of `leader`: the `lead_in` of one names the voter's region, and neither names another.
+/// Whether `voter` should lead instead of `leader`: the `leader_region_line` of one names the voter's region, and neither names another.
 fn is_preferred(leader: &CellMember, voter: &CellMember) -> bool {
     let wishes = [&leader.lead_in, &voter.lead_in];
     voter.voter

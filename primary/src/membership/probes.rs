@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::Membership;
 
 /// Time for a member to answer, also on a new connection with TLS.
-const ANSWER_WAIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many round-trip samples are kept. The shortest is reported, as others may include a handshake or a load spike.
 const SAMPLES: usize = 5;
 /// Number of round trips that must be measured before one is reported.
@@ -43,7 +43,7 @@ impl Membership {
         self.probed.lock().retain(|node, _| is_member(node));
         let asked_ms = self.clock.monotonic_ms();
         let asked = others.iter().map(|member| async move {
-            let answer = timeout(ANSWER_WAIT, self.probe(member)).await.ok()??;
+            let answer = timeout(PROBE_TIMEOUT, self.probe(member)).await.ok()??;
             Some((answer, self.clock.monotonic_ms()))
         });
         let answers = Vec::from_iter(join_all(asked).await.into_iter().flatten());

@@ -24,7 +24,7 @@ use super::Membership;
 /// The size limit of a request body, which has only ids and a URL.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Timeout for receiving a request body.
-const REQUEST_WAIT: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// The routes for other nodes. See [`tidemark_protocol::cell`].
@@ -45,9 +45,9 @@ impl Membership {
 }
 
 async fn introduce(State(this): State<Arc<Membership>>, headers: HeaderMap) -> Response {
-    match check(&this, &headers) {
+    match check_secret(&this, &headers) {
         Ok(()) => Json(this.introduction().await).into_response(),
-        Err(refusal) => refused(&this, &refusal),
+        Err(refusal) => refusal_response(&this, &refusal),
     }
 }
 
@@ -70,22 +70,22 @@ async fn answer<Q: DeserializeOwned, A: Serialize, F: Future<Output = Result<A, 
 ) -> Response {
     let done = async {
         let (head, body) = request.into_parts();
-        check(this, &head.headers)?;
+        check_secret(this, &head.headers)?;
         let bad = |why: String| CellRefusal::new(CellRefusalCode::BadRequest, why);
-        let body = timeout(REQUEST_WAIT, to_bytes(body, REQUEST_BYTES_MAX)).await;
+        let body = timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await;
         let body = body
-            .map_err(|_| bad(format!("the request did not come within {REQUEST_WAIT:?}")))?
+            .map_err(|_| bad(format!("the request did not come within {BODY_TIMEOUT:?}")))?
             .map_err(|error| bad(error.to_string()))?;
         let question = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
         work(question).await
     };
     match done.await {
         Ok(answer) => Json(answer).into_response(),
-        Err(refusal) => refused(this, &refusal),
+        Err(refusal) => refusal_response(this, &refusal),
     }
 }
 
-fn check(this: &Membership, headers: &HeaderMap) -> Result<(), CellRefusal> {
+fn check_secret(this: &Membership, headers: &HeaderMap) -> Result<(), CellRefusal> {
     if this.config.cluster_secret.admit(headers).is_some() {
         return Ok(());
     }
@@ -95,7 +95,7 @@ fn check(this: &Membership, headers: &HeaderMap) -> Result<(), CellRefusal> {
     ))
 }
 
-fn refused(this: &Membership, refusal: &CellRefusal) -> Response {
+fn refusal_response(this: &Membership, refusal: &CellRefusal) -> Response {
     let status = StatusCode::from_u16(refusal.code.status());
     let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = (status, Json(refusal)).into_response();

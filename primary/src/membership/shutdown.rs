@@ -3,7 +3,7 @@
 //! 1. The leader admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
 //!    Replicas are disconnected at once.
 //! 2. The admitted requests get their answers.
-//! 3. The voter that has most of the log stands for election at once, without an election timeout.
+//! 3. The voter that has the longest Raft log starts an election at once, without an election timeout.
 //!
 //! Each step has a deadline. If no voter takes over in time, the process still stops, and the others hold an election.
 
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Membership;
 
 /// How long a shutdown waits for in-flight writes to be answered.
-const IN_FLIGHT_WAIT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the leadership transfer.
-const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two checks of the writes in flight.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
@@ -38,13 +38,10 @@ impl Membership {
         }
         let begun = Instant::now();
         self.tracker.serving.send_replace(None);
-        if timeout(IN_FLIGHT_WAIT, self.writes_answered())
-            .await
-            .is_err()
-        {
+        if timeout(DRAIN_TIMEOUT, self.drain_writes()).await.is_err() {
             tracing::warn!("writes are in flight still: their clients may learn of no outcome");
         }
-        match self.consensus.transfer(None, TRANSFER_WAIT).await {
+        match self.consensus.transfer(None, TRANSFER_TIMEOUT).await {
             Ok(leader) => {
                 let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::info!(leader = %leader.node, took_ms, "leadership handed over");
@@ -54,8 +51,8 @@ impl Membership {
     }
 
     /// Hands over at once, because this node was elected while it is stopping.
-    pub(crate) async fn decline(&self) {
-        if let Err(error) = self.consensus.transfer(None, TRANSFER_WAIT).await {
+    pub(crate) async fn decline_leadership(&self) {
+        if let Err(error) = self.consensus.transfer(None, TRANSFER_TIMEOUT).await {
             tracing::warn!(%error, "leadership was not handed over");
         }
     }
@@ -66,14 +63,14 @@ impl Membership {
     }
 
     /// Waits until every admitted write has its answer.
-    async fn writes_answered(&self) {
+    async fn drain_writes(&self) {
         loop {
             // Drain the writers, so that every queued write is proposed or refused.
             let handles = self.databases.all();
-            join_all(handles.iter().map(|handle| handle.drained())).await;
+            join_all(handles.iter().map(|handle| handle.wait_drained())).await;
             if self.consensus.metrics().in_flight == 0 {
                 // The writers still have to apply and answer what was committed meanwhile.
-                join_all(handles.iter().map(|handle| handle.drained())).await;
+                join_all(handles.iter().map(|handle| handle.wait_drained())).await;
                 return;
             }
             sleep(CHECK_EVERY).await;

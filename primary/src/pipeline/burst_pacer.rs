@@ -1,9 +1,9 @@
 //! Keeps a burst of writes to one database from delaying the requests of others.
 //!
 //! One commit answers hundreds of writes. Their connection tasks all become runnable at once, and a moment later so do their next
-//! requests. A request for another database would queue behind them. So these responses are paced: sent one at a time, with the
-//! runtime polling its sockets in between. That costs the burst a fifth of its throughput, so it is done only while other databases
-//! are in use.
+//! requests. A request for another database would queue behind them. So these responses are paced: sent one at a time, with Tokio
+//! polling its sockets in between. That costs the burst a fifth of its throughput, so it is done only while other databases are in
+//! use.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// How many responses are paced after a request for another database: about one second of a write burst.
 const PACED_ANSWERS: u32 = 16 << 10;
-/// The longest that pacing delays a response. Pacing is slow while other work saturates the runtime.
+/// The longest that pacing delays a response. Pacing is slow while other work saturates the Tokio workers.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Paces the responses of a write burst while several databases of the node are in use.

@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::burst_pacer::BurstPacer;
-use super::departure::Departures;
-use super::disk_space::DiskRoom;
+use super::departure::WriteFences;
+use super::disk_space::DiskAccounting;
 use super::interactive::OpenTransactions;
 use crate::config::PrimaryConfig;
 use crate::failures::shut_down;
@@ -40,8 +40,8 @@ pub(crate) struct PipelineContext {
     /// The VM steps that a read may take on the thread that received it.
     pub(crate) inline_steps_max: u64,
     pub(crate) open: Arc<OpenTransactions>,
-    pub(crate) departures: Departures,
-    pub(crate) disk_room: DiskRoom,
+    pub(crate) write_fences: WriteFences,
+    pub(crate) disk_room: DiskAccounting,
     pub(crate) burst_pacer: BurstPacer,
     pub(super) database_bytes_max: Option<u64>,
     /// A handle to the async runtime, for writers, which run on threads outside it.
@@ -70,8 +70,8 @@ impl PipelineContext {
             writes_in_flight_max: config.writes_in_flight_max,
             inline_steps_max: config.inline_steps_max,
             open: Arc::default(),
-            departures: Departures::default(),
-            disk_room: DiskRoom::new(config.node, metrics.disk_refusals.clone()),
+            write_fences: WriteFences::default(),
+            disk_room: DiskAccounting::new(config.node, metrics.disk_refusals.clone()),
             burst_pacer: BurstPacer::default(),
             database_bytes_max: config.database_bytes_max,
             runtime: Handle::current(),

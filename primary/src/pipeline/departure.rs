@@ -1,8 +1,8 @@
 //! Stops the writes of a database that moves to another cell, or is being deleted. A move takes these steps:
 //!
 //! 1. The move takes the write lock, once all earlier writes are committed. Later writes wait.
-//! 2. From the proposal of the decision to its outcome, the database is *in doubt*. If the move ends without that outcome,
-//!    no write runs for the rest of the term.
+//! 2. The move proposes the change of ownership to Raft. Until the outcome is known, the database is *in doubt* and rejects writes,
+//!    if necessary for the rest of the term.
 //! 3. Once the catalogue shows the database as moved, the waiting writes fail as if it were deleted.
 //!
 //! The flags for steps 2 and 3 are kept outside the writer, because a database that is reopened or repaired gets a new writer.
@@ -24,20 +24,20 @@ use crate::failures::{not_leading, shut_down};
 use crate::sabotage;
 
 /// A deletion waits this long for the writes that have begun. A long statement must not hold it up.
-const LAST_WRITES_WAIT: Duration = Duration::from_secs(2);
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a deletion checks whether the writes in flight have ended.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The databases whose writes are blocked because they have moved to another cell, may have moved, or are being deleted.
 #[derive(Debug, Default)]
-pub(crate) struct Departures {
+pub(crate) struct WriteFences {
     /// Whether `marks` lists any database. Every write reads this, to avoid taking the lock.
     any: AtomicBool,
-    marks: Mutex<Marks>,
+    marks: Mutex<BlockedDatabases>,
 }
 
 #[derive(Debug, Default)]
-struct Marks {
+struct BlockedDatabases {
     given: BTreeSet<LocalId>,
     in_doubt: BTreeMap<LocalId, Term>,
     /// The databases being deleted, with one entry for each running delete request.
@@ -47,13 +47,13 @@ struct Marks {
 /// Keeps writes to a database from beginning, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct DeletionGuard<'a> {
-    departures: &'a Departures,
+    write_fences: &'a WriteFences,
     database: LocalId,
 }
 
 impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
-        self.departures.change(|marks| {
+        self.write_fences.change(|marks| {
             let at = marks.deleting.iter().position(|it| *it == self.database);
             marks
                 .deleting
@@ -62,7 +62,7 @@ impl Drop for DeletionGuard<'_> {
     }
 }
 
-impl Departures {
+impl WriteFences {
     pub(crate) fn set_moved(&self, given: BTreeSet<LocalId>) {
         self.change(|marks| marks.given = given);
     }
@@ -71,7 +71,7 @@ impl Departures {
     pub(crate) fn stop_for_deletion(&self, database: LocalId) -> DeletionGuard<'_> {
         self.change(|marks| marks.deleting.push(database));
         DeletionGuard {
-            departures: self,
+            write_fences: self,
             database,
         }
     }
@@ -107,7 +107,7 @@ impl Departures {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Marks)) {
+    fn change(&self, change: impl FnOnce(&mut BlockedDatabases)) {
         let mut marks = self.marks.lock();
         change(&mut marks);
         let any =
@@ -116,7 +116,7 @@ impl Departures {
     }
 }
 
-/// The writer's side of a [`WriterHold`].
+/// A move's request for the write lock, as the writer sees it. The move itself holds the matching [`WriterHold`].
 #[derive(Debug)]
 pub(crate) struct HoldRequest {
     term: Term,
@@ -129,12 +129,12 @@ pub(crate) struct HoldRequest {
 type State = (Position, Vec<u64>);
 
 impl HoldRequest {
-    /// Grants the hold once no proposal is in flight. Returns whether it keeps the lock.
+    /// Grants the lock to the move once no proposal is in flight. Returns false once the move has released it.
     pub(super) fn advance(&mut self, writer: &mut Writer) -> bool {
         let is_settled = writer.propose_and_check_settled();
         if let Some(granted) = self.granted.take_if(|_| is_settled) {
             let position = writer.owner.position().ok_or_else(not_leading);
-            let held = writer.may_run(self.term).and(position);
+            let held = writer.check_may_run(self.term).and(position);
             // Ignore a failed send: the caller may have been cancelled.
             let _ = granted.send(held.map(|at| (at, writer.owner.page_hashes())));
         }
@@ -182,7 +182,7 @@ impl Hold for WriterHold {
     /// Sets or clears the flag that blocks writes while the outcome of the move is unknown (step 2).
     fn set_in_doubt(&self, is_in_doubt: bool) {
         let (database, term) = (self.handle.id(), self.term);
-        self.handle.context.departures.change(|marks| {
+        self.handle.context.write_fences.change(|marks| {
             let stays = |id, since| since > term || (since == term && id != database);
             marks.in_doubt.retain(|id, since| stays(*id, *since));
             if is_in_doubt {
@@ -201,7 +201,7 @@ impl Drop for WriterHold {
 }
 
 impl DatabaseHandle {
-    /// Returns whether all writes and transactions that began before [`Departures::stop_for_deletion`] have ended. Only then is
+    /// Returns whether all writes and transactions that began before [`WriteFences::stop_for_deletion`] have ended. Only then is
     /// the present position the last one.
     pub(crate) async fn wait_for_last_writes(&self) -> bool {
         let ended = async {
@@ -217,7 +217,7 @@ impl DatabaseHandle {
                 }
             }
         };
-        timeout(LAST_WRITES_WAIT, ended).await.unwrap_or(false)
+        timeout(LAST_WRITES_TIMEOUT, ended).await.unwrap_or(false)
     }
 
     /// Ends the read transactions of a database that has moved away, and wakes the reads that wait for a newer state.

@@ -1,11 +1,10 @@
-//! Refuses a write before it is proposed, unless the leader and a majority have room for it on their disks.
+//! Rejects a write before it is proposed, unless the leader and a majority have disk space for it.
 //!
-//! The log has one order. An entry that no majority can store would hold up all later ones, even the deletion that makes room.
-//! So the leader keeps a margin ([`Space`]): it refuses writes that make a database larger first, and other writes much later.
-//! It never refuses those of the catalogue.
+//! Raft commits in order, so an entry that no majority can store would block all later ones, even a deletion that frees space. The
+//! leader therefore keeps a safety margin ([`Space`]). As the disks fill, it first rejects writes that grow a database, and much
+//! later other writes. Catalogue writes are never rejected.
 //!
-//! Each follower reports its free space when it is probed. The leader subtracts all that it has admitted and had not applied before
-//! that probe. It treats its own disk alike.
+//! The leader estimates each voter's free space as its last report, minus the accepted writes that were not yet applied at that time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,25 +25,25 @@ use tokio::time::timeout;
 use super::context::PipelineContext;
 use crate::failures::full;
 
-/// How many copies of a transaction are briefly on disk: in the log, in the WAL, and in the database or a temporary file.
-const COPIES: u64 = 3;
+/// How many copies of a transaction are briefly on disk: in the Raft log, in the WAL, and in the database or a temporary file.
+const WRITE_AMPLIFICATION: u64 = 3;
 /// The leader checks its free disk space again after admitting this many bytes.
 const CHECK_EVERY_BYTES: u64 = 256 << 10;
 /// A follower that has been silent for longer does not count toward a majority.
 const SILENT_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for fresh disk reports: enough for a running probe and the next one.
-const PROBES_WAIT: Duration = Duration::from_secs(3);
-/// The free space, in multiples of the safety margin, that followers need for a nearly full leader to hand over. Equal disks differ
-/// by less, through histories and temporary files, and the successor would soon be as full.
-const PLENTY_MARGINS: u64 = 5;
-/// Replaces `PLENTY_MARGINS` if another program has filled the leader's disk.
+const PROBES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The free space, in safety margins, that followers need before a nearly full leader transfers leadership. A smaller difference is
+/// normal between equal disks, and the successor would soon be full too.
+const HANDOVER_MARGINS: u64 = 5;
+/// Replaces `HANDOVER_MARGINS` if another program has filled the leader's disk.
 const URGENT_MARGINS: u64 = 2;
 /// The retry delay suggested to clients while the leader awaits new disk reports.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The leader's accounting of free disk space on the voters of its cell.
 #[derive(Debug)]
-pub(crate) struct DiskRoom {
+pub(crate) struct DiskAccounting {
     node: NodeId,
     /// The bytes of all transactions that were admitted, and of those among them that are applied or discarded.
     admitted: AtomicU64,
@@ -62,7 +61,7 @@ pub(crate) struct DiskRoom {
 struct Report {
     node: NodeId,
     room: VoterFreeSpace,
-    /// [`DiskRoom::settled`] before the disk was measured.
+    /// [`DiskAccounting::settled`] before the disk was measured.
     settled: u64,
 }
 
@@ -76,19 +75,19 @@ impl Report {
 
     /// Returns the room that is left once `admitted` is written, or `None` if that does not fit.
     fn left(self, grows: bool, admitted: u64) -> Option<u64> {
-        let spent = COPIES * admitted.saturating_sub(self.settled);
+        let spent = WRITE_AMPLIFICATION * admitted.saturating_sub(self.settled);
         self.room(grows).checked_sub(spent)
     }
 }
 
 pub(crate) fn room_of(space: Space) -> VoterFreeSpace {
     VoterFreeSpace {
-        for_growth: space.for_growth(),
-        for_changes: space.for_changes(),
+        for_growth: space.free_for_growth(),
+        for_changes: space.free_for_writes(),
     }
 }
 
-impl DiskRoom {
+impl DiskAccounting {
     pub(super) fn new(node: NodeId, refusals: Counter) -> Self {
         Self {
             node,
@@ -121,7 +120,7 @@ impl DiskRoom {
     pub(crate) async fn refresh(&self) {
         let (mut done, wanted) = (self.probes_done.subscribe(), self.ask_for_probe());
         // After a timeout, the older reports are used.
-        let _ = timeout(PROBES_WAIT, done.wait_for(|done| *done >= wanted)).await;
+        let _ = timeout(PROBES_TIMEOUT, done.wait_for(|done| *done >= wanted)).await;
     }
 
     fn ask_for_probe(&self) -> u64 {
@@ -136,12 +135,12 @@ impl DiskRoom {
         let majority = voters.len() / 2 + 1;
         voters.retain(|it| it.node != self.node && it.silent.is_some_and(|it| it < SILENT_MAX));
         let purged = consensus.metrics().purged;
-        (self.ranked(voters, purged, grows), majority)
+        (self.rank_followers(voters, purged, grows), majority)
     }
 
-    /// Orders followers by free space. Those that are behind the purged log come last: they help to commit only after they have
-    /// fetched the databases, for which their space may not suffice.
-    fn ranked(
+    /// Sorts followers by free space, largest first. Those that need a Raft snapshot come last: they cannot acknowledge writes until
+    /// they have installed it, and it may not fit.
+    fn rank_followers(
         &self,
         mut voters: Vec<MemberStatus>,
         purged: Option<LogIndex>,
@@ -159,9 +158,9 @@ impl DiskRoom {
         Vec::from_iter(voters.iter().map(|it| report(it.node)))
     }
 
-    /// Whether another program must have filled the disk. This node's own temporary files are limited well before that point.
-    /// Transactions that are not written yet do not count, because they would take as much from the next leader.
-    pub(crate) fn is_filled_by_another(consensus: &Consensus) -> bool {
+    /// Whether another program has filled the disk: free space is far below the level at which this node stops writing temporary
+    /// files. Pending transactions are not counted, because they would use the same space on any leader.
+    pub(crate) fn is_filled_externally(consensus: &Consensus) -> bool {
         let own = consensus.present_disk_space();
         own.free < own.kept_from_temporary_files() / 4
     }
@@ -169,17 +168,17 @@ impl DiskRoom {
     /// Returns a follower that should lead, because this node's disk is nearly full and a majority of others has plenty.
     pub(crate) fn better_leader(&self, consensus: &Consensus, own: Space) -> Option<NodeId> {
         let (followers, majority) = self.followers(consensus, true);
-        let margins = match Self::is_filled_by_another(consensus) {
+        let margins = match Self::is_filled_externally(consensus) {
             true => URGENT_MARGINS,
-            false => PLENTY_MARGINS,
+            false => HANDOVER_MARGINS,
         };
-        let with_plenty = self.with_plenty(followers, margins * own.margin());
-        let is_better = own.for_growth() < own.margin() && with_plenty.len() >= majority;
+        let with_plenty = self.with_free_space(followers, margins * own.margin());
+        let is_better = own.free_for_growth() < own.margin() && with_plenty.len() >= majority;
         is_better.then(|| with_plenty[0].node)
     }
 
     /// Keeps the followers that have more than `bytes` free for growth after storing all admitted transactions.
-    fn with_plenty(&self, mut followers: Vec<Report>, bytes: u64) -> Vec<Report> {
+    fn with_free_space(&self, mut followers: Vec<Report>, bytes: u64) -> Vec<Report> {
         let admitted = self.admitted.load(Relaxed);
         followers.retain(|it| {
             it.room != room_of(Space::UNKNOWN) && it.left(true, admitted) > Some(bytes)
@@ -188,7 +187,7 @@ impl DiskRoom {
     }
 
     /// Returns the disk reports of this node and of the best followers that complete a majority, and this node's disk space.
-    fn needed(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, Space) {
+    fn majority_reports(&self, consensus: &Consensus, grows: bool) -> (Vec<Report>, Space) {
         let (settled, space) = (self.settled.load(Relaxed), consensus.disk_space());
         // Too few responsive followers are no error here: Raft refuses the write without a majority.
         let (mut needed, majority) = self.followers(consensus, grows);
@@ -204,13 +203,13 @@ impl DiskRoom {
     /// Whether a further write of this size fits, if it may use the margin.
     pub(crate) fn fits(&self, consensus: &Consensus, bytes: u64) -> bool {
         let admitted = self.admitted.load(Relaxed) + bytes;
-        let (needed, _) = self.needed(consensus, false);
+        let (needed, _) = self.majority_reports(consensus, false);
         needed.iter().all(|it| it.left(false, admitted).is_some())
     }
 
-    /// Fails unless the disks have space for a file of this size that is copied outside the log.
+    /// Fails unless the disks have space for a file of this size that is copied without going through the Raft log.
     pub(crate) fn check_copy(&self, consensus: &Consensus, bytes: u64) -> Result<(), Failure> {
-        self.check(consensus, bytes.div_ceil(COPIES), true)
+        self.check(consensus, bytes.div_ceil(WRITE_AMPLIFICATION), true)
     }
 
     /// Fails unless all admitted transactions fit on the disks. `bytes` is the size of the one being checked.
@@ -220,11 +219,14 @@ impl DiskRoom {
         bytes: u64,
         grows: bool,
     ) -> Result<(), Failure> {
-        let (needed, space) = self.needed(consensus, grows);
+        let (needed, space) = self.majority_reports(consensus, grows);
         let admitted = self.admitted.load(Relaxed);
-        if let Some(full) = needed.iter().find(|it| it.room(grows) < COPIES * bytes) {
+        if let Some(full) = needed
+            .iter()
+            .find(|it| it.room(grows) < WRITE_AMPLIFICATION * bytes)
+        {
             if full.node == self.node
-                && Self::is_filled_by_another(consensus)
+                && Self::is_filled_externally(consensus)
                 && self.better_leader(consensus, space).is_some()
             {
                 let text =
@@ -232,7 +234,11 @@ impl DiskRoom {
                 return Err(Failure::unavailable(text).retry_after(RETRY_DELAY));
             }
             self.refusals.inc();
-            return Err(full_disk(full.node, full.room(grows), COPIES * bytes));
+            return Err(full_disk(
+                full.node,
+                full.room(grows),
+                WRITE_AMPLIFICATION * bytes,
+            ));
         }
         let is_half_spent = |it: &Report| it.left(grows, admitted) < Some(it.room(grows) / 2);
         if needed.iter().any(is_half_spent) {
@@ -243,7 +249,7 @@ impl DiskRoom {
             return Err(Failure::overloaded(text).retry_after(RETRY_DELAY));
         }
         let left = needed.iter().map(|it| it.left(true, admitted)).min();
-        let unchecked = (left.flatten().unwrap_or(0) / COPIES).min(CHECK_EVERY_BYTES);
+        let unchecked = (left.flatten().unwrap_or(0) / WRITE_AMPLIFICATION).min(CHECK_EVERY_BYTES);
         self.checked.store(admitted + unchecked, Relaxed);
         Ok(())
     }
@@ -351,10 +357,10 @@ mod tests {
             reserved: 10 << 20,
             all: 400 << 20,
         };
-        let room = DiskRoom::new(NodeId(1), Counter::default());
+        let room = DiskAccounting::new(NodeId(1), Counter::default());
         let have_plenty = || {
             let reports = room.reports.lock().values().copied().collect();
-            room.with_plenty(reports, PLENTY_MARGINS * space.margin())
+            room.with_free_space(reports, HANDOVER_MARGINS * space.margin())
                 .len()
         };
         room.begin_probe(NodeId(2))(Some(room_of(space)));
@@ -367,7 +373,7 @@ mod tests {
     /// The leader must not fill the only follower that can commit, by counting on one with too little space to catch up.
     #[test]
     fn a_follower_that_the_log_no_longer_reaches_comes_last() {
-        let room = DiskRoom::new(NodeId(1), Counter::default());
+        let room = DiskAccounting::new(NodeId(1), Counter::default());
         let followers = [(2, 10, 50), (3, 90, 20)].map(|(node, matched, bytes)| {
             room.begin_probe(NodeId(node))(Some(VoterFreeSpace {
                 for_growth: bytes,
@@ -382,7 +388,8 @@ mod tests {
                 silent: Some(Duration::ZERO),
             }
         });
-        let best = |purged| room.ranked(followers.to_vec(), Some(LogIndex(purged)), true)[0].node;
+        let best =
+            |purged| room.rank_followers(followers.to_vec(), Some(LogIndex(purged)), true)[0].node;
         assert_eq!([10, 11].map(best), [NodeId(2), NodeId(3)]);
     }
 }

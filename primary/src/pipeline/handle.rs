@@ -37,9 +37,9 @@ use super::writer::{PendingWrite, Waiter, Writer};
 use crate::failures::{damaged, shut_down, unknown};
 use crate::metrics::Stage;
 
-/// How long a write that has begun waits beyond its deadline. SQL stops at the deadline and reports that a moment later.
+/// Extra wait beyond a running write's deadline, so that SQLite has time to abort it and report a definite failure.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
-/// With this many writes in flight, a database's responses are paced, and it may not take the node's last request slots.
+/// With this many writes in flight, a database's responses are paced, and a node near its request limit rejects its writes.
 const LONG_QUEUE: usize = 16;
 /// The size of each database's cache of statements that are known to write.
 const WRITES_KNOWN_MAX: usize = 1024;
@@ -125,7 +125,7 @@ pub(crate) struct DatabaseHandle {
     pub(super) context: Arc<PipelineContext>,
     /// Each write holds a permit until its outcome is known. That bounds both the queue and the overlay.
     pub(super) permits: Arc<Semaphore>,
-    answer_turn: Semaphore,
+    pacing_lock: Semaphore,
     pub(super) read_transactions: ReadTransactions,
     /// The results of recent writes by request id, for deduplicating retries. Only the writer changes it.
     requests: Arc<Mutex<RequestTable>>,
@@ -139,7 +139,7 @@ pub(crate) struct DatabaseHandle {
 }
 
 impl DatabaseHandle {
-    /// `proposed` comes from the previous handle of this database, if there was one.
+    /// Creates the handle and its writer. `proposed` is carried over from the database's previous handle, if any.
     pub(crate) fn new(
         opened: Opened,
         directory: DiskPath,
@@ -183,7 +183,7 @@ impl DatabaseHandle {
                 permits: Arc::new(Semaphore::new(writes_max)),
                 read_transactions: ReadTransactions::default(),
                 requests,
-                answer_turn: Semaphore::new(1),
+                pacing_lock: Semaphore::new(1),
                 earlier_writes: tokio::sync::OnceCell::new(),
                 writes_known: Mutex::default(),
                 proposed,
@@ -204,7 +204,7 @@ impl DatabaseHandle {
         &self.database
     }
 
-    /// Records a use during the idle scan of this number.
+    /// Marks the database as recently used. `scan` is the number of the current scan for idle databases.
     pub(crate) fn note_use(&self, scan: u64) {
         // The value rarely changes. Without a store, other cores keep their cache line.
         if self.used_at.load(Ordering::Relaxed) != scan {
@@ -293,7 +293,7 @@ impl DatabaseHandle {
             );
             Failure::new(FailureKind::Deadline, text).caused_by(Cause::WriterBusy)
         };
-        if self.context.environment.budget.is_short_of_requests() && self.has_long_queue() {
+        if self.context.environment.budget.is_near_request_limit() && self.has_long_queue() {
             return Err(overloaded());
         }
         let permit = deadline.timeout(Arc::clone(&self.permits).acquire_owned());
@@ -326,7 +326,7 @@ impl DatabaseHandle {
             Ok(()) => {}
             Err(PostError::Full { .. }) => return Err(overloaded()),
             Err(error) => {
-                self.writer_stopped(error);
+                self.on_writer_panic(error);
                 return Err(shut_down());
             }
         }
@@ -334,7 +334,7 @@ impl DatabaseHandle {
             Ok(Ok(Err(failure))) if failure.kind == FailureKind::Unavailable => {
                 // If a deletion blocked the write, wait for the deletion's outcome, which decides the error for the client.
                 let is_decided =
-                    || self.is_deleted() || !self.context.departures.is_deleting(self.id);
+                    || self.is_deleted() || !self.context.write_fences.is_deleting(self.id);
                 Box::pin(poll_until(deadline.remaining(), is_decided)).await;
                 Err(if self.is_deleted() {
                     Failure::no_database(self.uuid())
@@ -344,14 +344,14 @@ impl DatabaseHandle {
             }
             Ok(Ok(result)) => {
                 if self.has_long_queue() {
-                    self.context.burst_pacer.pace(&self.answer_turn).await;
+                    self.context.burst_pacer.pace(&self.pacing_lock).await;
                 }
                 result
             }
             Ok(Err(_closed)) => {
                 // Check now whether the writer has panicked: there may be no later request to detect it.
-                if !self.drained().await {
-                    self.writer_stopped(PostError::Poisoned);
+                if !self.wait_drained().await {
+                    self.on_writer_panic(PostError::Poisoned);
                 }
                 if guard.0.withdraw() {
                     Err(shut_down())
@@ -393,7 +393,7 @@ impl DatabaseHandle {
             self.post(Writer::apply_committed);
         } else if self.strand.is_poisoned() {
             // The writer has panicked, so the job that would drain the inbox will never run.
-            self.writer_stopped(PostError::Poisoned);
+            self.on_writer_panic(PostError::Poisoned);
         }
     }
 
@@ -409,7 +409,7 @@ impl DatabaseHandle {
     /// Waits until readers see every transaction that was committed before. Replicas may already show those.
     /// Fails if the writer could not apply them.
     pub(crate) async fn caught_up(&self) -> Result<(), Failure> {
-        if !self.is_caught_up() && !self.drained().await {
+        if !self.is_caught_up() && !self.wait_drained().await {
             return Err(shut_down());
         }
         self.check_intact()
@@ -487,8 +487,8 @@ impl DatabaseHandle {
     }
 
     /// Reports that the outcome of the transaction that leads to `next` is unknown.
-    pub(crate) fn lost(&self, next: Position) {
-        self.post(move |writer| writer.lost(next));
+    pub(crate) fn on_proposal_lost(&self, next: Position) {
+        self.post(move |writer| writer.on_proposal_lost(next));
     }
 
     /// Fails all requests in flight, because the database was deleted.
@@ -546,7 +546,10 @@ impl DatabaseHandle {
     }
 
     /// Reads the given pages, skipping unreadable ones. Works even on a copy that is damaged or at an unknown position.
-    pub(crate) async fn readable(&self, pages: Vec<PageNo>) -> Vec<(PageNo, [u8; PAGE_SIZE])> {
+    pub(crate) async fn read_intact_pages(
+        &self,
+        pages: Vec<PageNo>,
+    ) -> Vec<(PageNo, [u8; PAGE_SIZE])> {
         let read = self.ask(|writer| {
             let read = |page| {
                 let mut image = [0; PAGE_SIZE];
@@ -610,7 +613,7 @@ impl DatabaseHandle {
     }
 
     /// Waits until the writer has applied all that was committed before. Returns false if it has stopped.
-    pub(crate) async fn drained(&self) -> bool {
+    pub(crate) async fn wait_drained(&self) -> bool {
         // Skip the queue if the writer is idle: a new leader calls this for thousands of idle databases.
         self.is_at_rest() || self.ask(|_| ()).await.is_ok()
     }
@@ -636,7 +639,7 @@ impl DatabaseHandle {
     }
 
     /// Marks the local copy as damaged, and adds advice for the operator to [`DatabaseHandle::damage`].
-    pub(crate) fn advise(&self, advice: String) {
+    pub(crate) fn mark_unrepairable(&self, advice: String) {
         *self.advice.lock() = Some(advice);
         self.mark_damaged();
     }
@@ -667,12 +670,12 @@ impl DatabaseHandle {
     /// Queues a job even if the queue is full.
     pub(super) fn post(&self, job: impl FnOnce(&mut Writer) + Send + 'static) {
         if let Err(error) = self.strand.post(between_writes(job)) {
-            self.writer_stopped(error);
+            self.on_writer_panic(error);
         }
     }
 
     /// Fails the node, because the writer has panicked.
-    fn writer_stopped(&self, error: PostError) {
+    fn on_writer_panic(&self, error: PostError) {
         self.mark_damaged();
         let reason = format!("the writer of database {} stopped: {error}", self.id);
         self.context.fail(reason);
@@ -727,7 +730,7 @@ impl DatabaseHandle {
     }
 }
 
-/// Wraps every job but a write. The batch is proposed before it, and waiting writes continue after it.
+/// Wraps a job that is not a write: proposes the pending batch of writes first, and resumes waiting writes afterwards.
 fn between_writes(job: impl FnOnce(&mut Writer)) -> impl FnOnce(&mut Writer) {
     move |writer| {
         writer.propose_batch();
@@ -771,7 +774,7 @@ impl DatabaseHandle {
     }
 
     /// Waits until `count` jobs are queued, not counting one that runs.
-    pub(crate) async fn has_queued(&self, count: usize) {
+    pub(crate) async fn wait_queued(&self, count: usize) {
         while self.strand.len() < count {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

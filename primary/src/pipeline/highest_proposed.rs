@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidemark_protocol::Seq;
 
-/// The highest sequence number that was proposed for a database. No number is used twice, even if its transaction was
-/// refused, so a position names one proposal. The exception is the first transaction of a branch, which is the same in
-/// every try. The value outlives the writer.
+/// The highest sequence number proposed for a database, kept even while the database is closed.
+///
+/// Numbers are never reused, even after a rejected proposal, so a position identifies one proposal. Only a branch's first transaction
+/// repeats its number, as it is identical in every try.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HighestProposed(Arc<AtomicU64>);
 
@@ -16,7 +17,7 @@ impl HighestProposed {
         Seq(self.0.load(Ordering::Acquire))
     }
 
-    /// Only the database's writer calls this.
+    /// Sets the highest proposed number. Only the database's writer may call this.
     pub(crate) fn set(&self, seq: Seq) {
         self.0.store(seq.0, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! The ids of a database's writes that have begun and have no outcome yet. A deletion reads them while the writer is busy.
+//! Tracks the request ids of a database's running writes, so that a deletion can read them without waiting for the writer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! Transactions that are executed and not yet proposed.
+//! Batches executed transactions before they are proposed to Raft.
 //!
-//! A single proposal wakes consensus and costs an append of its own. So the writer proposes transactions together if it
-//! executes them back to back. They wait only for short executions: the batch is proposed before a long one, or in the
-//! middle of it. Their clients still get no answer until that execution ends.
+//! Each separate proposal costs a wakeup and a log append, so transactions that execute back to back are proposed together. A long
+//! execution does not delay the batch, which is proposed before or during it. The responses still wait until that execution ends.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,7 +18,7 @@ use super::spans;
 /// The largest batch. Its first transaction waits for the others.
 const BATCH_MAX: usize = 8;
 /// After this time a batch is proposed at the next opportunity.
-const HOLD_MAX: Duration = Duration::from_millis(1);
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 struct Unproposed {
@@ -80,7 +79,7 @@ impl ProposalBatch {
 
     pub(crate) fn propose_if_overdue(&mut self) {
         let first = self.transactions.first();
-        if first.is_some_and(|first| first.since.elapsed() > HOLD_MAX) {
+        if first.is_some_and(|first| first.since.elapsed() > BATCH_DELAY_MAX) {
             self.propose();
         }
     }
@@ -103,7 +102,7 @@ impl ProposalBatch {
                     // The state machine passes the committed transaction to the writer, in log order.
                     Proposed::Committed { index } => return spans::committed(&stage, index),
                     Proposed::Refused(why) => handle.refused(up_to, refused(&why)),
-                    Proposed::Unknown => handle.lost(up_to),
+                    Proposed::Unknown => handle.on_proposal_lost(up_to),
                 }
                 dropped.store(true, Ordering::Release);
             };

@@ -52,7 +52,7 @@ impl Spans {
     }
 
     /// Records the answer: a position, or the kind of failure.
-    pub(crate) fn answered(&mut self, outcome: Result<Position, &'static str>) {
+    pub(crate) fn record_outcome(&mut self, outcome: Result<Position, &'static str>) {
         self.stage = Span::none();
         match outcome {
             Ok(position) => self.write.record("position", display(position)),
@@ -62,7 +62,7 @@ impl Spans {
     }
 
     /// Records that an earlier try of the same request supplies the answer.
-    pub(crate) fn repeated(&self) {
+    pub(crate) fn record_retry(&self) {
         debug!(target: TARGET, parent: &self.write, "an earlier try of the same request answers");
     }
 }

@@ -60,7 +60,7 @@ async fn sequence_number_of_a_refused_write_is_not_used_again() {
     close_fence(&primary.consensus, newer);
     let refused = write(&handle, INSERT, term).await;
     assert_eq!(refused, Err(FailureKind::Unavailable));
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     assert_eq!(handle.database().position(), Some(before));
 
     depose(&primary.consensus, newer).await;
@@ -168,7 +168,7 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
         for transaction in [first, third, second] {
             propose(&primary, term, transaction).await;
         }
-        assert!(handle.drained().await);
+        assert!(handle.wait_drained().await);
         assert_eq!(handle.database().position(), Some(reached));
     });
     // The node crashes without a persist.
@@ -182,7 +182,7 @@ fn refused_transaction_that_the_log_repeats_is_refused_again() {
             .handle(first.header().database)
             .await
             .unwrap();
-        assert!(handle.drained().await);
+        assert!(handle.wait_drained().await);
         assert_eq!(handle.database().position(), Some(reached));
         assert!(
             primary
@@ -223,7 +223,7 @@ async fn log_waits_while_the_memory_budget_is_used_up() {
     drop(held);
     next.await.unwrap();
     propose(&primary, term, &transactions[2]).await;
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     assert_eq!(handle.database().position(), Some(positions[3]));
     drop(handle);
     primary.stop().await;
@@ -308,13 +308,13 @@ async fn bookmark_of_what_is_committed_and_not_applied_yet_is_not_lost() {
         tokio::spawn(async move { primary.execute(sent(read)).await })
     };
     // The first check of the bookmark ends before the writer has the second transaction.
-    handle.has_queued(2).await;
+    handle.wait_queued(2).await;
     let behind = handle.hold_writer_next();
     drop(held);
     applied.await.unwrap();
     tokio::select! {
         early = &mut answered => panic!("it did not look again: {early:?}"),
-        () = handle.has_queued(2) => drop(behind),
+        () = handle.wait_queued(2) => drop(behind),
     }
     let Ok(Executed::Answer(answer)) = answered.await.unwrap() else {
         panic!("no answer");
@@ -336,10 +336,10 @@ async fn write_that_is_committed_is_answered_though_those_behind_it_are_given_up
 
     let held = handle.hold_writer().await;
     let first = spawn_write(&handle, TABLE, term, DEADLINE);
-    handle.has_queued(1).await;
+    handle.wait_queued(1).await;
     let between = handle.hold_writer_next();
     let second = spawn_write(&handle, "INSERT INTO t VALUES (2)", term, DEADLINE);
-    handle.has_queued(3).await;
+    handle.wait_queued(3).await;
     let last = handle.hold_writer_next();
     drop(held);
     wait_until(|| (handle.newest() == Some(positions[1])).then_some(())).await;
@@ -348,7 +348,7 @@ async fn write_that_is_committed_is_answered_though_those_behind_it_are_given_up
     drop(last);
     assert_eq!(first.await.unwrap(), Ok(positions[1]));
     assert_eq!(second.await.unwrap(), Err(FailureKind::Unknown));
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     assert_eq!(handle.database().position(), Some(positions[2]));
     drop(handle);
     primary.stop().await;
@@ -372,14 +372,14 @@ async fn plain_read_claims_to_miss_nothing_only_if_readers_see_all_that_was_comm
     let handle = database(&primary).await;
     let term = serving_after(&primary, Term(0)).await;
     propose(&primary, term, &transactions[0]).await;
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     let plain = || request(handle.id(), "SELECT count(*) FROM t");
     assert_eq!(staleness(&primary, plain()).await, Some(Duration::ZERO));
     let held = handle.hold_writer().await;
     propose(&primary, term, &transactions[1]).await;
     assert_eq!(staleness(&primary, plain()).await, None);
     drop(held);
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     assert_eq!(staleness(&primary, plain()).await, Some(Duration::ZERO));
     drop(handle);
     primary.stop().await;
@@ -398,11 +398,11 @@ async fn write_is_proposed_though_the_next_request_runs_and_runs() {
     let mut writes = Vec::new();
     for queued in 1..=2 {
         writes.push(spawn_write(&handle, INSERT, term, 2 * DEADLINE));
-        handle.has_queued(queued).await;
+        handle.wait_queued(queued).await;
     }
     let ends = Instant::now() + DEADLINE;
     let endless = spawn_write(&handle, ENDLESS, term, DEADLINE);
-    handle.has_queued(3).await;
+    handle.wait_queued(3).await;
     drop(held);
     while (handle.newest()).is_none_or(|newest| newest.seq.0 < before.seq.0 + 2) {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -424,7 +424,7 @@ async fn writer_that_panics_takes_the_node_down_and_says_so_to_those_that_wait()
     let held = handle.hold_writer().await;
     handle.break_writer();
     let behind = spawn_write(&handle, INSERT, term, DEADLINE);
-    handle.has_queued(2).await;
+    handle.wait_queued(2).await;
     drop(held);
     let behind = behind.await.unwrap();
     assert_eq!(behind, Err(FailureKind::Unavailable), "nothing happened");
@@ -441,7 +441,7 @@ async fn write_whose_client_is_gone_before_it_begins_does_not_happen() {
     let before = write(&handle, TABLE, term).await.unwrap();
     let held = handle.hold_writer().await;
     let abandoned = spawn_write(&handle, INSERT, term, DEADLINE);
-    handle.has_queued(1).await;
+    handle.wait_queued(1).await;
     let places = handle.free_permits();
     abandoned.abort();
     abandoned.await.unwrap_err();
@@ -453,7 +453,7 @@ async fn write_whose_client_is_gone_before_it_begins_does_not_happen() {
     drop(held);
     let nothing = write(&handle, "DELETE FROM t WHERE n = 1", term).await;
     assert_eq!(nothing, Ok(before));
-    assert!(handle.drained().await);
+    assert!(handle.wait_drained().await);
     assert_eq!(handle.free_permits(), places + 1);
     drop(handle);
     primary.stop().await;
@@ -483,7 +483,7 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
     let persisted = handle.persist();
     gate.allow(0);
     drop(held);
-    gate.keeps_one().await;
+    gate.wait_for_held_job().await;
     gate.allow(usize::MAX);
     for _ in 0..3 {
         write(&handle, INSERT, term).await.unwrap();

@@ -1,6 +1,7 @@
-//! The one writer of a database. It executes on the tip (the newest state, committed or not), applies what is committed, and answers.
+//! The single writer of a database. It executes writes on the *tip* (the newest state, including uncommitted writes), applies them
+//! once Raft commits them, and sends the responses.
 //!
-//! The steps that the comments name are those of [`super`].
+//! Step numbers refer to the list in [`super`].
 
 mod bulk;
 mod checkpoints;
@@ -39,7 +40,7 @@ use crate::sabotage;
 /// The `result` array of a repeated request whose first answer was too long to keep.
 pub(crate) const EMPTY_RESULTS: Bytes = Bytes::from_static(b"[]");
 /// If an execution was shorter than this, the next one is expected to be short too.
-const SHORT_MAX: Duration = Duration::from_micros(500);
+const SHORT_EXECUTION_MAX: Duration = Duration::from_micros(500);
 /// With up to this many writes in flight, the writer's thread sends the answers itself. More would delay the queue.
 const INLINE_ANSWERS_MAX: usize = 4;
 /// The retry delay suggested to clients after a transient failure.
@@ -100,7 +101,7 @@ enum ApplyFailure {
     Content(ApplyError),
 }
 
-/// The one writer of a database. Its jobs run in order, on a strand.
+/// The one writer of a database. Its jobs run one at a time, in order, on the SQL thread pool.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(super) handle: Weak<DatabaseHandle>,
@@ -180,18 +181,18 @@ impl Writer {
     ) {
         // Propose an overdue batch first, because this execution and the following ones may be long.
         lock(&self.batch).propose_if_overdue();
-        let Some(write) = self.unless_repeated(write) else {
+        let Some(write) = self.skip_if_retry(write) else {
             return;
         };
         let began = Instant::now();
         let execution = self.run(request, after, write.term, deadline);
         let took = began.elapsed();
         self.context.metrics.stage(Stage::Execute, took);
-        self.conclude(execution, write);
+        self.finish_execution(execution, write);
         let batch = lock(&self.batch);
         // If no earlier proposal is in flight, waiting gains nothing.
         let alone = batch.len() >= self.in_flight.len();
-        let due = alone || batch.is_full() || took > SHORT_MAX;
+        let due = alone || batch.is_full() || took > SHORT_EXECUTION_MAX;
         drop(batch);
         if due {
             self.propose_batch();
@@ -199,17 +200,17 @@ impl Writer {
         self.check();
     }
 
-    /// Returns the write, unless an earlier try of its request answers it.
-    fn unless_repeated(&mut self, write: PendingWrite) -> Option<PendingWrite> {
+    /// Returns the write, or `None` if it is a retry, which gets the result of its earlier try instead.
+    fn skip_if_retry(&mut self, write: PendingWrite) -> Option<PendingWrite> {
         let Some(waiter) = self.deduplicate(write.request, write.waiter) else {
-            write.spans.repeated();
+            write.spans.record_retry();
             return None;
         };
         Some(PendingWrite { waiter, ..write })
     }
 
     /// Adds an executed write to the batch, or refuses one that failed.
-    fn conclude(&mut self, execution: Result<Execution, Failure>, write: PendingWrite) {
+    fn finish_execution(&mut self, execution: Result<Execution, Failure>, write: PendingWrite) {
         match execution {
             Ok(execution) => self.add_to_batch(execution, write),
             Err(failure) => self.refuse(failure, write.waiter, write.spans),
@@ -243,7 +244,7 @@ impl Writer {
                 });
             }
             _ => {
-                spans.answered(Err(failure.kind.name()));
+                spans.record_outcome(Err(failure.kind.name()));
                 waiter.send(Err(failure));
             }
         }
@@ -295,7 +296,7 @@ impl Writer {
     }
 
     /// Checks that a write that was admitted in `term` may begin now.
-    pub(super) fn may_run(&self, term: Term) -> Result<(), Failure> {
+    pub(super) fn check_may_run(&self, term: Term) -> Result<(), Failure> {
         if self.deleted {
             return Err(Failure::no_database(self.uuid()));
         }
@@ -304,7 +305,7 @@ impl Writer {
             return Err(not_leading());
         }
         self.context
-            .departures
+            .write_fences
             .check(self.database.id(), term, || self.uuid())?;
         if self.stalled {
             return Err(Failure::unavailable(
@@ -330,7 +331,7 @@ impl Writer {
         term: Term,
         deadline: Deadline,
     ) -> Result<Execution, Failure> {
-        self.may_run(term)?;
+        self.check_may_run(term)?;
         fail::fail_point!("primary::before_execute");
         let stamp = self.stamp(request.call.request, after);
         if let Some(retry) = request.retry
@@ -402,7 +403,7 @@ impl Writer {
             spans,
         });
         match transaction {
-            None => self.answer(),
+            None => self.send_answers(),
             Some(transaction) => {
                 debug_assert_eq!(
                     transaction.header().next,
@@ -429,8 +430,7 @@ impl Writer {
     pub(crate) fn propose_batch(&mut self) {
         eager::scope(|| {
             let mut batch = lock(&self.batch);
-            // No write may build on a refused transaction. The job that reports the refusal comes later and fails the
-            // rest.
+            // After Raft rejects a proposal, drop the transactions built on it. A later job reports the failure to their clients.
             self.stalled |= batch.is_refused();
             if self.stalled {
                 batch.clear();
@@ -496,7 +496,7 @@ impl Writer {
         self.context.metrics.applied(transactions, began.elapsed());
         self.note_overlay();
         if let Err(error) = outcome {
-            // The log has the transactions and the files do not, so no request may be answered from the files.
+            // The Raft log has the transactions and the files do not, so no request may be answered from the files.
             let was_damaged = handle.is_damaged();
             handle.mark_damaged();
             self.context.metrics.damaged();
@@ -518,9 +518,9 @@ impl Writer {
         fail::fail_point!("primary::before_answer");
         handle.notify_readers();
         if self.in_flight.len() <= INLINE_ANSWERS_MAX {
-            eager::scope(|| self.answer());
+            eager::scope(|| self.send_answers());
         } else {
-            self.answer();
+            self.send_answers();
         }
         if self.database.id() == LocalId::CATALOGUE {
             self.context.catalogue_changed.notify_one();
@@ -551,7 +551,7 @@ impl Writer {
         if acknowledged.is_some() {
             // Answer the writes just applied first, because all others in flight are failed below.
             handle.notify_readers();
-            self.answer();
+            self.send_answers();
         }
         if self.owner.tip() != self.owner.position() {
             // Another leader's transactions replace those that this node has executed but not committed.
@@ -565,7 +565,7 @@ impl Writer {
             }
             rest = others;
         }
-        // The files may already have what the log replays after a restart.
+        // Skip transactions that the files already contain, as when the Raft log is replayed after a restart.
         let Some(current) = self.owner.position() else {
             return Ok(());
         };
@@ -580,7 +580,7 @@ impl Writer {
     }
 
     /// Sends the answers whose state is applied (step 6 of the pipeline).
-    fn answer(&mut self) {
+    fn send_answers(&mut self) {
         let Some(acknowledged) = self.owner.position() else {
             return;
         };
@@ -597,7 +597,7 @@ impl Writer {
             let outcome = entry.answer.as_ref().map(|written| written.position);
             entry
                 .spans
-                .answered(outcome.map_err(|failure| failure.kind.name()));
+                .record_outcome(outcome.map_err(|failure| failure.kind.name()));
             let mut waiters = entry.waiters.into_iter();
             let first = waiters.next();
             // The other waiters are retries that arrived while the first try was in flight. Their own statements have not run.
@@ -620,7 +620,7 @@ impl Writer {
         });
     }
 
-    pub(crate) fn lost(&mut self, next: Position) {
+    pub(crate) fn on_proposal_lost(&mut self, next: Position) {
         self.drop_from(next, |entry| {
             unknown(entry.request, "contact with the log was lost")
         });
@@ -630,7 +630,7 @@ impl Writer {
         self.deleted = true;
         self.write_lock().revoke();
         let database = self.uuid();
-        // A proposed write may be in the log before the deletion, and then an undeletion brings it back.
+        // A proposed write has an unknown outcome: it may have committed before the deletion, and would survive an undelete.
         self.fail_all(|entry| match entry.proposed {
             true => unknown(entry.request, "the database was deleted"),
             false => Failure::no_database(database),
@@ -674,7 +674,7 @@ impl Writer {
     fn fail_after(&mut self, kept: usize, failure: impl Fn(&InFlight) -> Failure) {
         for mut entry in self.in_flight.drain(kept..) {
             let failure = failure(&entry);
-            entry.spans.answered(Err(failure.kind.name()));
+            entry.spans.record_outcome(Err(failure.kind.name()));
             for waiter in entry.waiters {
                 waiter.send(Err(failure.clone()));
             }
@@ -696,7 +696,7 @@ impl Writer {
         self.note_overlay();
     }
 
-    /// Shuts the node down after a storage failure: the database could neither apply commits nor let the log be purged.
+    /// Shuts the node down after a storage failure: the database could neither apply commits nor let the Raft log be purged.
     pub(super) fn exit_if_failed(&self) {
         if let Some(failure) = self.owner.failure() {
             let database = self.database.id();

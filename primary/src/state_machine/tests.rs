@@ -11,7 +11,7 @@ use tidemark_host::TempDir;
 use tidemark_protocol::Term;
 use tokio::time::Instant;
 
-use super::{AT_ONCE_MAX, AT_ONCE_MIN, ROUNDS_WITHIN, in_rounds};
+use super::{CONCURRENCY_MAX, CONCURRENCY_MIN, FULL_CONCURRENCY_DELAY, run_throttled};
 use crate::pipeline::DatabaseHandle;
 use crate::testing::{TABLE, database_in, serving_after, start, write};
 
@@ -26,7 +26,7 @@ async fn hold(handles: &[Arc<DatabaseHandle>]) -> Vec<Sender<()>> {
 }
 
 fn is_asked(handle: &DatabaseHandle) -> bool {
-    handle.has_queued(1).now_or_never().is_some()
+    handle.wait_queued(1).now_or_never().is_some()
 }
 
 /// Sleeps in real time, which passes while the runtime's clock is paused.
@@ -58,7 +58,7 @@ async fn databases_checkpoint_in_rounds_and_a_deletion_meanwhile_does_not_keep_t
     let primary = start(directory.path()).await;
     let term = serving_after(&primary, Term(0)).await;
     let mut handles = Vec::new();
-    for number in 0..3 * AT_ONCE_MIN {
+    for number in 0..3 * CONCURRENCY_MIN {
         let handle = database_in(&primary, &format!("d{number}"), None).await;
         write(&handle, TABLE, term).await.unwrap();
         handles.push(handle);
@@ -70,7 +70,7 @@ async fn databases_checkpoint_in_rounds_and_a_deletion_meanwhile_does_not_keep_t
 
     let held = hold(&handles).await;
     let first = cut();
-    assert_eq!(asked(&handles, AT_ONCE_MIN).await, AT_ONCE_MIN);
+    assert_eq!(asked(&handles, CONCURRENCY_MIN).await, CONCURRENCY_MIN);
     let waiting = handles.iter().position(|handle| !is_asked(handle)).unwrap();
     let deleted = handles.remove(waiting).id();
     let removed = primary.databases.remove(deleted);
@@ -84,15 +84,15 @@ async fn databases_checkpoint_in_rounds_and_a_deletion_meanwhile_does_not_keep_t
 
 #[tokio::test(start_paused = true)]
 async fn slow_rounds_grow_to_their_bound_and_no_database_is_left_out() {
-    let (begun, each) = (Instant::now(), ROUNDS_WITHIN.mul_f64(0.4));
+    let (begun, each) = (Instant::now(), FULL_CONCURRENCY_DELAY.mul_f64(0.4));
     let rounds = (0..100).map(|_| async {
         let began = begun.elapsed();
         tokio::time::sleep(each).await;
         began
     });
     let mut expected = [[Duration::ZERO; 2], [each; 2], [2 * each; 2]].concat();
-    expected.resize(expected.len() + AT_ONCE_MAX - 2, ROUNDS_WITHIN);
-    let began = in_rounds(rounds, 2).await;
+    expected.resize(expected.len() + CONCURRENCY_MAX - 2, FULL_CONCURRENCY_DELAY);
+    let began = run_throttled(rounds, 2).await;
     assert_eq!((&began[..expected.len()], began.len()), (&*expected, 100));
     let at_once = |first: &Duration| {
         began
@@ -100,5 +100,5 @@ async fn slow_rounds_grow_to_their_bound_and_no_database_is_left_out() {
             .filter(|it| (*first..*first + each).contains(it))
             .count()
     };
-    assert_eq!(began.iter().map(at_once).max(), Some(AT_ONCE_MAX));
+    assert_eq!(began.iter().map(at_once).max(), Some(CONCURRENCY_MAX));
 }

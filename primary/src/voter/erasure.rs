@@ -1,7 +1,8 @@
 //! Removes this voter's data of the databases that its catalogue marks as erased, and reports what is left.
 //!
-//! A database's files are removed when it is deleted. The log is purged next, because a replay would bring the history back. Then the
-//! history is removed, and last the backup, by the uploader. Each step is idempotent, and unfinished steps repeat after a restart.
+//! A database's files are removed when it is deleted. The Raft log is purged next, because replaying it would recreate the history.
+//! Then the history is removed, and last the backup, by the uploader. Each step is idempotent, and unfinished steps repeat after a
+//! restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use super::Primary;
 use super::routes::answer_as_leader;
 use crate::leader::Leader;
 
-/// This file stores the number of the newest erasure whose data is completely purged from the log.
+/// This file stores the number of the newest erasure whose data is completely purged from the Raft log.
 const LOG_FILE: &str = "log.erased";
-/// Timeout for each step of removing entries from the log.
-const LOG_WAIT: Duration = Duration::from_secs(60);
+/// Timeout for each step of removing entries from the Raft log.
+const LOG_ERASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The least time between two cleanup rounds, so that several erasures share one round's checkpoint.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The pause after a failed cleanup round.
@@ -61,10 +62,13 @@ impl Primary {
     }
 
     async fn remove_up_to(&self, number: u64) -> Result<(), Failure> {
-        if self.erased_in_log().await? < number {
+        if self.last_purged_erasure().await? < number {
             // Catch up first: after a restart, the local catalogue may be ahead of the applied log.
             self.history.caught_up().await;
-            self.consensus.erase_log(LOG_WAIT).await.map_err(failed)?;
+            self.consensus
+                .erase_log(LOG_ERASE_TIMEOUT)
+                .await
+                .map_err(failed)?;
             let path = self.config.directory.join(LOG_FILE);
             let note = move || path.replace(format!("{number}\n").as_bytes());
             self.context.on_sql_thread(note).await?.map_err(failed)?;
@@ -72,7 +76,7 @@ impl Primary {
         let Some(archive) = &self.history.archive else {
             return Ok(());
         };
-        // Archive the current catalogue. After a gap, the archived one may list erased databases, which a recovery would not find.
+        // Archive the current catalogue first. An older one may still list the erased databases, and a recovery would look for them.
         self.history.keep_last_state(LocalId::CATALOGUE).await?;
         let erased = erasures::local_ids(&*self.catalogue).await?;
         archive
@@ -81,7 +85,7 @@ impl Primary {
             .map_err(failed)
     }
 
-    async fn erased_in_log(&self) -> Result<u64, Failure> {
+    async fn last_purged_erasure(&self) -> Result<u64, Failure> {
         let path = self.config.directory.join(LOG_FILE);
         let read = move || path.read_to_string().ok()?.trim().parse().ok();
         Ok(self.context.on_sql_thread(read).await?.unwrap_or(0))
@@ -110,7 +114,7 @@ impl Primary {
             .await?;
         let places = &mut remains.places;
         places.extend(has_copy.then(|| "It has a copy of the database.".to_owned()));
-        if self.erased_in_log().await? < number {
+        if self.last_purged_erasure().await? < number {
             places.push("Its log may have transactions.".to_owned());
         }
         let Some(archive) = &self.history.archive else {
@@ -130,7 +134,7 @@ impl Primary {
         };
         let address = store.address();
         if !is_cleaned {
-            let why = archive.backup_obstacle().await.map_err(failed)?;
+            let why = archive.backup_erasure_blocker().await.map_err(failed)?;
             let why = why.unwrap_or("it has yet to upload again what other databases share with it, which it does within an hour");
             places.push(format!(
                 "Its backup in {address} may have the history, because {why}."

@@ -29,7 +29,7 @@ impl Primary {
             .await?;
         let database = handle.id();
         let permit = self.databases.begin_export()?;
-        // A replica may have shown a state that is not applied here yet.
+        // Apply all commits first: the client may already have seen them on a replica.
         within(deadline, handle.caught_up()).await??;
         let export = move || {
             let _held = permit;

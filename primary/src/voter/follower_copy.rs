@@ -1,12 +1,11 @@
-//! A follower's part of a read by bookmark. [`tidemark_replication::read`] lists the steps.
+//! Serves a read from a follower's local copy, once that has reached the client's bookmark. See [`tidemark_replication::read`].
 //!
-//! Requests that the local copy cannot answer are forwarded to the leader: writes, bookmarks of a foreign or lost history, and reads
-//! of a damaged copy. So is SQL that fails here, which may be a write that SQLite did not recognise as one. While no node leads, the
-//! SQL error is returned, if it came from the state that was asked for and the request has no id.
+//! The follower forwards to the leader what it cannot answer: writes, bookmarks that it cannot verify, and reads of a damaged copy.
+//! It also forwards SQL that fails here, which may be a write that SQLite did not recognise. If there is no leader, it returns the
+//! SQL error, unless the request may be a retry or the copy may be too old.
 //!
-//! No reader sees anything uncommitted here, because readers open only the real WAL. The writer applies to it only what was
-//! committed. What a deposed leader executed beyond that is in its overlay, which no reader sees and which is discarded. Positions
-//! only grow, so a session that carries its bookmark never goes back, even at an old leader that has lost its majority.
+//! This is safe even on a deposed leader. Its uncommitted pages are in the in-memory overlay, which readers never see. And positions
+//! only grow, so a session that sends its bookmark never reads an older state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,7 +126,10 @@ impl LocalCopy for FollowerCopy<'_> {
             }
             if self.position.is_none_or(|at| !at.reached(&wanted)) {
                 let span = read::wait_span(self.id(), request, Some(wanted));
-                let outcome = self.reach(request, wanted).instrument(span.clone()).await;
+                let outcome = self
+                    .wait_for_position(request, wanted)
+                    .instrument(span.clone())
+                    .await;
                 span.record("met", outcome.is_ok());
                 let metrics = &self.primary.context.metrics;
                 metrics.waited(outcome.is_ok(), begun.elapsed());
@@ -199,7 +201,11 @@ impl FollowerCopy<'_> {
     }
 
     /// Waits until readers see `wanted`. Otherwise fails with the position that they see.
-    async fn reach(&self, request: &Execute, wanted: Position) -> Result<(), Option<Position>> {
+    async fn wait_for_position(
+        &self,
+        request: &Execute,
+        wanted: Position,
+    ) -> Result<(), Option<Position>> {
         let primary = self.primary;
         let until = Instant::now() + request.on_miss.patience(request.call.limit);
         loop {

@@ -29,7 +29,7 @@ use super::Primary;
 use crate::catalogue::describe;
 use crate::failures::{shut_down, within};
 use crate::leader::Leader;
-use crate::leader_tracker::OUTAGE_WAIT;
+use crate::leader_tracker::OUTAGE_RETRY_DELAY;
 
 /// The pause before retrying a leadership confirmation that timed out, as may happen on a busy machine.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -60,13 +60,13 @@ impl Sql for Primary {
             return read.await?.map(Executed::Answer);
         }
         match leader.execute(request, deadline).await {
-            Ok(Some(answer)) => self.acknowledge(Executed::Answer(answer)).await,
+            Ok(Some(answer)) => self.ok_unless_replaced(Executed::Answer(answer)).await,
             Ok(None) => forward(),
             // Raft refused the write for lack of a majority, and would refuse a quick retry too.
             Err(failure)
                 if failure.kind == FailureKind::Unavailable && self.election_wait().is_zero() =>
             {
-                Err(failure.retry_after(OUTAGE_WAIT))
+                Err(failure.retry_after(OUTAGE_RETRY_DELAY))
             }
             Err(failure) => Err(failure),
         }
@@ -78,7 +78,7 @@ impl Sql for Primary {
         match self.await_leader(Some(deadline)).await {
             Some(leader) => {
                 let result = leader.step(step, deadline).await?;
-                self.acknowledge(result).await
+                self.ok_unless_replaced(result).await
             }
             None => self.tracker.forward().map(StepResult::Forward),
         }
@@ -126,7 +126,7 @@ impl Lists for Primary {
 
     async fn status(&self) -> NodeStatus {
         let catalogue = self.catalogue.get();
-        let (handles, asleep) = self.databases.all_and_asleep();
+        let (handles, asleep) = self.databases.open_and_closed();
         let open = handles.into_iter().map(|handle| {
             let position = handle.database().position();
             let position = position.unwrap_or_else(|| handle.durable());
@@ -140,7 +140,7 @@ impl Lists for Primary {
                 Some(entry) => entry
                     .is_visible()
                     .then(|| (entry.uuid, entry.name.clone()))?,
-                // Hide unlisted databases: a log replay briefly brings back copies that have moved to another cell.
+                // Hide unlisted databases: a Raft log replay briefly brings back copies that have moved to another cell.
                 None if self.catalogue.directory.has_cells() && id != LocalId::CATALOGUE => {
                     return None;
                 }
@@ -310,7 +310,7 @@ impl Primary {
             Box::pin(self.tracker.wait_for_leader(limit)).await;
             leader = self.resources.leader();
         }
-        if !leader?.passes_check(deadline).await {
+        if !leader?.wait_replacement_check(deadline).await {
             return None;
         }
         // Without a majority nothing commits, and a request would only queue behind the writes in flight.
@@ -321,7 +321,7 @@ impl Primary {
     }
 
     /// Returns `answer`, or an unknown outcome if the cell may have been replaced while this process was paused mid-request.
-    pub(super) async fn acknowledge<T>(&self, answer: T) -> Result<T, Failure> {
+    pub(super) async fn ok_unless_replaced<T>(&self, answer: T) -> Result<T, Failure> {
         let check = &self.tracker.check;
         if check.passes(None).await {
             return Ok(answer);
@@ -344,8 +344,8 @@ impl Primary {
         leader.ok_or_else(|| self.tracker.no_leader())
     }
 
-    /// Returns the leader once a majority has confirmed it. Any operation may end without a commit, for example with an error, and a
-    /// deposed leader would base that answer on a stale catalogue.
+    /// Returns the leader once a majority has confirmed that this node still leads. Without that, a deposed leader could answer from
+    /// a stale catalogue whenever an operation commits nothing, as when it fails.
     pub(super) async fn confirmed_leader(&self, deadline: Deadline) -> Result<Leader<'_>, Failure> {
         let confirmed = async {
             loop {

@@ -18,13 +18,13 @@ type Work<'w> = Pin<Box<dyn Future<Output = Result<OperationResult, Failure>> + 
 #[async_trait]
 impl Admin for Primary {
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
-        self.work(call, operation).await
+        self.dispatch(call, operation).await
     }
 }
 
 impl Primary {
     /// Dispatches an operation. Reads are cancelled at the deadline. Changes must not stop halfway, so they check it themselves.
-    fn work(&self, call: Call, operation: Operation) -> Work<'_> {
+    fn dispatch(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
         let leader = move || self.confirmed_leader(deadline);
         match operation {
@@ -51,7 +51,7 @@ impl Primary {
             }),
             Operation::Import(id, file) => boxed(async move {
                 let answer = leader().await?.import(id, file, call).await?;
-                self.acknowledge(answer).await
+                self.ok_unless_replaced(answer).await
             }),
             Operation::Export(id, options, output) => boxed(async move {
                 self.resources.check_rejoined()?;
@@ -81,7 +81,7 @@ impl Primary {
             }),
             Operation::Restore(id, to, if_newest) => boxed(async move {
                 let restored = leader().await?.restore(id, to, if_newest, call).await?;
-                self.acknowledge(restored).await
+                self.ok_unless_replaced(restored).await
             }),
             Operation::Undelete(id, name) => {
                 boxed(async move { leader().await?.undelete(id, name, call).await })
@@ -155,7 +155,7 @@ impl Primary {
     }
 }
 
-/// The futures of operations are large. With a box for each, no stack frame holds them all while one runs.
+/// Boxes an operation's future, so that the dispatcher's stack frame does not hold all of these large futures at once.
 fn boxed<'w, T: Into<OperationResult>>(
     work: impl Future<Output = Result<T, Failure>> + Send + 'w,
 ) -> Work<'w> {

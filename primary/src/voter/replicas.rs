@@ -1,13 +1,12 @@
-//! Records every replica that connects to this voter or to one of its replicas, and lists those of all cells.
+//! Keeps a list in the catalogue of every replica that has connected, directly or through a parent replica.
 //!
-//! A leader accepts a new replica only when its record is committed, so whichever node fails, no replica has a page without a record.
-//! It answers the next probe of a parent only when the children that the parent has named are recorded too. A replica that is on
-//! record does not wait, so it can follow while the leader's disk is full. Only a change of its URL or region is written later.
+//! No replica may hold data without being listed. So the leader commits a new replica's row before it accepts the stream, and commits
+//! the rows of a parent's children before it answers that parent's next probe. A listed replica does not wait, so it can connect even
+//! while the leader's disk is full. A change of its URL or region is written later.
 //!
-//! Each cell keeps its own records, so they do not depend on the home cell. The home cell takes over those of a cell that it removes.
+//! Each cell has its own list. When a cell is removed, the home cell takes its list over.
 //!
-//! A list may be incomplete after a loss, a recovery or an upgrade. It then has an entry that says so, until an operator removes that
-//! entry.
+//! After the loss of a cell, a recovery or an upgrade, a list may be incomplete. It then has a warning entry until an operator removes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +50,7 @@ pub(super) enum ReplicasRequest {
 impl Primary {
     /// Records replicas as they connect, until this voter stops.
     pub(super) async fn record_replicas(self: Arc<Self>) {
-        let mut unrecorded = self.arrivals.unrecorded.subscribe();
+        let mut unrecorded = self.new_replicas.unrecorded.subscribe();
         let rounds = async {
             // The wait cannot fail, because the voter holds the sender.
             while unrecorded.wait_for(|all| !all.is_empty()).await.is_ok() {
@@ -60,7 +59,7 @@ impl Primary {
                     .record_at_leader(records.values().cloned().collect())
                     .await
                 {
-                    Ok(()) => self.arrivals.unrecorded.send_modify(|all| {
+                    Ok(()) => self.new_replicas.unrecorded.send_modify(|all| {
                         all.retain(|node, record| records.get(node) != Some(record));
                     }),
                     Err(error) => {
@@ -132,7 +131,7 @@ impl Primary {
         let mut lists = leader
             .ask_other_cells(REPLICAS_PATH, &message, deadline)
             .await?;
-        lists.push(self.answer(&leader, message).await?);
+        lists.push(self.handle_replicas_request(&leader, message).await?);
         let mut all = BTreeMap::new();
         for record in lists.into_iter().flatten() {
             record.add_to(&mut all);
@@ -143,7 +142,7 @@ impl Primary {
             .collect())
     }
 
-    async fn answer(
+    async fn handle_replicas_request(
         &self,
         leader: &Leader<'_>,
         message: ReplicasRequest,
@@ -165,13 +164,13 @@ impl Primary {
             ReplicasRequest::Forget(id) => {
                 let node = NodeId::from_text(&id)
                     .ok_or_else(|| Failure::bad_request(format!("'{id}' is not a node's id")))?;
-                let _removal = self.arrivals.removal_lock.write().await;
+                let _removal = self.new_replicas.removal_lock.write().await;
                 if !connections(&self.context.feed, node).is_empty() {
                     let text =
                         format!("replica {id} is connected: stop it, and wait half a minute");
                     return Err(Failure::bad_request(text));
                 }
-                self.arrivals
+                self.new_replicas
                     .unrecorded
                     .send_modify(|all| _ = all.remove(&node));
                 let statements = match node == unlisted.replica.node {
@@ -182,7 +181,7 @@ impl Primary {
             }
         }
         // Read the queue of unrecorded replicas before the table, so that one that is recorded meanwhile is not missed.
-        let unrecorded = Vec::from_iter(self.arrivals.unrecorded.borrow().values().cloned());
+        let unrecorded = Vec::from_iter(self.new_replicas.unrecorded.borrow().values().cloned());
         let mut all = [replicas::list(&*self.catalogue).await?, unrecorded].concat();
         if !replicas::is_complete(&*self.catalogue, epoch).await? {
             all.push(unlisted);
@@ -196,7 +195,8 @@ pub(super) async fn answer_voter(
     request: Request,
 ) -> Response {
     let primary = &*primary;
-    let work = |leader, message| async move { primary.answer(&leader, message).await };
+    let work =
+        |leader, message| async move { primary.handle_replicas_request(&leader, message).await };
     answer_as_leader(primary, request, work).await
 }
 

@@ -118,7 +118,7 @@ async fn stream(
         return refuse_replica(&primary);
     };
     if let Some(term) = primary.tracker.term()
-        && !primary.tracker.passes_check(term).await
+        && !primary.tracker.wait_replacement_check(term).await
     {
         return refuse_replica(&primary);
     }

@@ -10,9 +10,9 @@ use super::{Primary, STOP_DEADLINE};
 use crate::databases::Repairer;
 use crate::history::spawn_history_tasks;
 
-/// The time between two checks of the log's growth.
-const PERSIST_CHECK: Duration = Duration::from_secs(1);
-/// The least growth of the log after which a full disk causes a purge.
+/// The time between two checks of the Raft log's growth.
+const PERSIST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The least growth of the Raft log between two purges, even if the disk is nearly full.
 const PERSIST_BYTES_MIN: u64 = 1 << 20;
 /// A voter has caught up when it has applied what the cell had committed this long ago.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -60,15 +60,15 @@ impl Primary {
         spawn_history_tasks(&self.history, tasks, &self.stop);
     }
 
-    /// Sets `caught_up` once this voter has applied the log. It takes requests earlier, but cannot help to commit until then, so a
-    /// rolling restart must wait for the flag before it stops the next voter.
+    /// Sets `caught_up` once this voter has caught up with the Raft log. Until then it cannot help to commit, so a rolling restart
+    /// must wait for the flag before it stops the next voter.
     async fn catch_up(self: Arc<Self>) {
         while !self.stop.is_cancelled() {
             let committed = self.consensus.metrics().cell_committed;
             sleep(LAG_MAX).await;
             if committed.is_some() && self.consensus.metrics().applied >= committed {
                 self.caught_up.store(true, Ordering::Relaxed);
-                // Cache now whether all members can copy branches locally, so that branches bypass the log even if a member is down later.
+                // Query and cache now whether all members can copy branches locally, because a member may be down when that is needed.
                 self.consensus.all_support_copies().await;
                 return;
             }
@@ -86,7 +86,7 @@ impl Primary {
                 self.stop_serving();
             }
             if now.leading && self.membership.is_retiring() {
-                self.membership.decline().await;
+                self.membership.decline_leadership().await;
             } else if now.leading && self.tracker.term() != Some(now.term) {
                 if let Err(error) = self.resources.begin_term(now.term).await {
                     let failure = Some((now.term, error.to_string()));
@@ -94,7 +94,7 @@ impl Primary {
                         tracing::error!(%error, "leads, but cannot serve; trying again");
                         logged = failure;
                     }
-                    sleep(PERSIST_CHECK).await;
+                    sleep(PERSIST_CHECK_INTERVAL).await;
                     continue;
                 }
                 if self.tracker.serves() {
@@ -117,14 +117,14 @@ impl Primary {
     }
 
     async fn persist_as_the_log_grows(self: Arc<Self>) {
-        let mut tick = tokio::time::interval(PERSIST_CHECK);
+        let mut tick = tokio::time::interval(PERSIST_CHECK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Measure the log's growth and not its size, because a cell retains much of its log for lagging voters.
+        // Measure the Raft log's growth and not its size, because a cell retains much of its log for lagging voters.
         let mut persisted = 0;
         loop {
             tick.tick().await;
             let written = self.consensus.log_growth();
-            // Purge sooner if the disk is low on space, to free the log and the WALs.
+            // Purge sooner if the disk is low on space, to free the Raft log and the WALs.
             let affordable = (self.consensus.disk_space().free / 8).max(PERSIST_BYTES_MIN);
             if written.saturating_sub(persisted) < self.config.persist_every_bytes.min(affordable) {
                 continue;

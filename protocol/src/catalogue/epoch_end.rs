@@ -9,7 +9,7 @@ use crate::position::{Epoch, Position};
 /// The prefix of the settings that hold an [`EpochEnd`]. The rest of the key is `UUID/NEW_EPOCH`.
 const ENDED: &str = "ended/";
 
-/// The state with which a restore began a new epoch of one database.
+/// Records where a restore ended a database's epoch: the restored state, and the new epoch that continues from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochEnd {
     /// The database.

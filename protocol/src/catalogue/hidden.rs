@@ -1,4 +1,4 @@
-//! Rows of `databases` that only voters hold, and that no request finds.
+//! Internal entries in the catalogue's `databases` table. Only voters store these databases, and clients cannot see them.
 
 use crate::id::LocalId;
 use crate::placement::CellId;
@@ -6,7 +6,7 @@ use crate::placement::CellId;
 /// The name prefix of a hidden row. It sorts before all other names.
 pub(super) const HIDDEN: char = '!';
 
-/// Why a row is hidden. Unlike an unfinished row, it stays when the leader changes.
+/// Why a database is hidden from clients. Unlike a half-created database, a hidden one survives a leader change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HiddenReason {
     /// The home cell's registry of database names.

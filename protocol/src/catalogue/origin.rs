@@ -16,7 +16,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The position of the branch after its first transaction, which brings this state.
+    /// Returns the branch's position after its first transaction, which copies the parent's content.
     pub fn first(&self) -> Position {
         Position {
             epoch: Epoch::FIRST,

@@ -27,7 +27,7 @@ pub struct Inside {
     pub count: u64,
     /// The [checksum of the parameters](super::ChangesRequest::check) of the request for which `count` is valid.
     pub request_check: u32,
-    /// The [checksum of the position](Self::check_of) after these changes. After a recovery, another transaction may follow the bookmark.
+    /// The [checksum of the position](Self::check_of) after this transaction. It detects that a recovery replaced the transaction.
     pub state_check: u32,
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Cursor;
 use crate::{Bookmark, Failure, Moment};
 
-/// The version of the order of changes. Cursors that count in another order fail their check.
+/// The version of the rule that orders a transaction's changes. Raising it invalidates cursors inside a transaction.
 const ORDER_VERSION: u8 = 1;
 
 /// The parameters of a change stream. Every field is serialized as a scalar, so that it fits in a URL.

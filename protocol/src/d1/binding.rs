@@ -1,4 +1,4 @@
-//! What a Worker's D1 binding sends and understands, where it differs from the REST API.
+//! The wire format of the D1 binding (the database client in Cloudflare Workers), where it differs from the REST API.
 //!
 //! The body is one statement, `{"sql", "params"?}`, or an array of them, which is one transaction. A success is the bare array that
 //! [`crate::render`] writes; a failure is one object, because the binding reads only the first element of an array:
@@ -7,7 +7,7 @@
 //! {"success":false,"error":"<message>"}
 //! ```
 //!
-//! `exec()` alone looks at every element of an array, to name the line that failed.
+//! The exception is `exec()`, which gets an array and derives the failed line from the error's index.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -72,8 +72,8 @@ pub fn write_binding_failure(failure: &Failure) -> Vec<u8> {
     serde_json::to_vec(&failed).expect("a string into a Vec")
 }
 
-/// Writes the response to a binding's failed `execute`: a placeholder for each earlier statement, then the error. The earlier ones
-/// were rolled back, but the binding counts them.
+/// Writes the response to a binding's failed `execute`: a placeholder for each earlier (rolled back) statement, then the error. The
+/// binding counts the placeholders to report which line failed.
 pub fn write_exec_failure(failure: &Failure) -> Vec<u8> {
     let Some(count) = failure.text.filter(|count| *count > 0) else {
         return write_binding_failure(failure);

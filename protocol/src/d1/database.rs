@@ -183,10 +183,10 @@ pub struct EditBody {
         skip_serializing_if = "Option::is_none"
     )]
     pub size_limit: Option<SizeLimit>,
-    /// What tokens without the right `administer` may do with the database.
+    /// What tokens without the `administer` permission may do with the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
-    /// Ignore `access` if the current level equals this. So a request can change a suspension without undoing another request's.
+    /// Makes the update of `access` conditional: it is skipped if the database's current access level equals this value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unless_access: Option<DatabaseAccess>,
     /// Whether to invalidate all tokens that nodes have minted for the database so far.

@@ -1,7 +1,7 @@
 //! The body of `query` and `raw`: `{"sql", "params"?}` or `{"batch": [{"sql", "params"?}, …]}`.
 //!
-//! Parsed in one pass straight into [`Statement`]s; bounds are checked before anything is copied.
-//! What a parameter becomes depends on the form that was asked for:
+//! Parsed in one pass straight into [`Statement`]s; bounds are checked before anything is copied. A parameter's SQL type depends on
+//! whether the request uses D1's encoding or the lossless one (`tidemark-values: exact`):
 //!
 //! | JSON                   | D1 form            | exact form                                  |
 //! |------------------------|--------------------|---------------------------------------------|
@@ -15,8 +15,7 @@
 //! | `{"real": "Infinity"}` | refused            | REAL, also `-Infinity`                      |
 //! | any other object       | refused            | refused                                     |
 //!
-//! In the exact form an integer beyond 64 bits signed is refused, up to 64 bits unsigned; a longer run
-//! of digits is a REAL, as in SQL text. `-0` is the REAL -0.0: no integer is written like that.
+//! In the exact form, an integer that fits `u64` but not `i64` is refused. An even larger one becomes a REAL, as in SQL. So does `-0`.
 
 use std::fmt;
 
@@ -49,7 +48,7 @@ impl Default for QueryBounds {
         Self {
             statements_max: 10_000,
             params_max: 32_766,
-            // This many values take up to 160 MiB. The body, SQLite and the transaction need the rest of 512 MiB.
+            // This many values take up to 160 MiB, which leaves a 512 MiB node room for the body, SQLite and the transaction.
             values_max: 4 << 20,
         }
     }
@@ -440,7 +439,7 @@ impl ParamVisitor<'_> {
         })
     }
 
-    fn exact(&self) -> bool {
+    fn is_exact(&self) -> bool {
         self.context.form == ValueForm::Exact
     }
 }
@@ -461,7 +460,7 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
-        Ok(if self.exact() {
+        Ok(if self.is_exact() {
             Value::Integer(value)
         } else {
             Value::Real(value as f64)
@@ -469,7 +468,7 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
-        if !self.exact() {
+        if !self.is_exact() {
             return Ok(Value::Real(value as f64));
         }
         match i64::try_from(value) {
@@ -487,7 +486,7 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let exact = self.exact();
+        let exact = self.is_exact();
         let mut blob = Vec::new();
         loop {
             match seq.next_element_seed(AnyValue(ByteVisitor { exact })) {
@@ -507,7 +506,7 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        if !self.exact() {
+        if !self.is_exact() {
             return Err(self.refuse("An object is not a value"));
         }
         let value = match map.next_entry::<Tag, String>() {

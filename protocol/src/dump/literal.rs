@@ -16,7 +16,7 @@ pub fn write_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     });
 }
 
-/// Like [`write_value`], for a given SQLite. `parse_real` returns the double that it parses a literal to, not always the nearest.
+/// Like [`write_value`], but `parse_real` reports how the target SQLite parses a float literal, which may be inexact.
 pub fn write_value_for(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
@@ -38,13 +38,13 @@ pub fn write_value_in_parts(
         ValueRef::Integer(integer) => {
             out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
         }
-        ValueRef::Real(real) => self::real(out, real, parse_real),
-        ValueRef::Text(bytes) => text(out, bytes, flush),
-        ValueRef::Blob(bytes) => hex(out, bytes, flush),
+        ValueRef::Real(real) => self::write_real(out, real, parse_real),
+        ValueRef::Text(bytes) => write_text(out, bytes, flush),
+        ValueRef::Blob(bytes) => write_hex(out, bytes, flush),
     }
 }
 
-fn real(out: &mut Vec<u8>, real: f64, mut parse_real: impl FnMut(&str) -> Option<f64>) {
+fn write_real(out: &mut Vec<u8>, real: f64, mut parse_real: impl FnMut(&str) -> Option<f64>) {
     if real.is_infinite() {
         out.extend_from_slice(if real > 0.0 {
             b"9.0e+999"
@@ -60,12 +60,12 @@ fn real(out: &mut Vec<u8>, real: f64, mut parse_real: impl FnMut(&str) -> Option
     if back == Some(real.to_bits()) || real == 0.0 {
         out.extend_from_slice(digits.as_bytes());
     } else {
-        out.extend_from_slice(exact(real).as_bytes());
+        out.extend_from_slice(exact_expression(real).as_bytes());
     }
 }
 
 /// Writes a double as an odd integer multiplied or divided by powers of two. Every operand and intermediate is exact.
-fn exact(real: f64) -> String {
+fn exact_expression(real: f64) -> String {
     const FRACTION_BITS: u32 = 52;
     let bits = real.to_bits();
     let fraction = bits & ((1 << FRACTION_BITS) - 1);
@@ -92,14 +92,14 @@ fn exact(real: f64) -> String {
 }
 
 /// Writes a text literal. Line breaks are escaped with `replace()`, as in D1's exports, because tools alter raw ones.
-fn text(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
+fn write_text(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
     let has = |byte: u8| bytes.contains(&byte);
     let (feed, carriage) = (has(b'\n'), has(b'\r'));
     let plain = std::str::from_utf8(bytes).is_ok() && !has(0);
     // Fall back to hex. A backslash in the text could be confused with the escapes for line breaks.
     if !plain || ((feed || carriage) && has(b'\\')) {
         out.extend_from_slice(b"CAST(");
-        hex(out, bytes, flush);
+        write_hex(out, bytes, flush);
         out.extend_from_slice(b" AS TEXT)");
         return;
     }
@@ -129,7 +129,7 @@ fn text(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
     }
 }
 
-fn hex(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
+fn write_hex(out: &mut Vec<u8>, bytes: &[u8], mut flush: impl FnMut(&mut Vec<u8>)) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     out.extend_from_slice(b"X'");
     for part in bytes.chunks(PART_BYTES) {

@@ -1,4 +1,4 @@
-//! The answer to one query, and the ETag that names it.
+//! The result of one query, and its ETag.
 
 use std::str::FromStr;
 

@@ -13,7 +13,7 @@ use crate::{
     Statement, Why,
 };
 
-/// A node's watched queries. A [`DatabaseId`] is the UUID here. The gateway checks all rights.
+/// Serves a node's cacheable reads and live queries. The caller must check permissions.
 #[async_trait]
 pub trait QuerySource: Debug + Send + Sync + 'static {
     /// Answers one query, from the cache if no write has touched the data that it read. Identical requests share one run.
@@ -67,7 +67,7 @@ pub struct Read {
     pub form: ValueForm,
     /// The state must not be older than what the client's session has seen.
     pub read: ReadContract,
-    /// Bounds the age of the state. [`Freshness::At`] never rebuilds a state: see [`ReadOutcome::Past`].
+    /// How stale the result may be. [`Freshness::At`] is served only from the cache: see [`ReadOutcome::Past`].
     pub freshness: Freshness,
     /// What to do if this node cannot satisfy `read` and `freshness` in time.
     pub on_miss: OnMiss,
@@ -116,8 +116,8 @@ pub trait Subscription: Debug + Send {
     /// Ends a watch, if there is one with this id.
     fn unwatch(&mut self, id: u64);
 
-    /// Asks for a state at this bookmark or later. Earlier states may still come first, unless none has come yet. After a change
-    /// of source, call it with the socket's last bookmark.
+    /// Requests results at this bookmark or newer. Older results may still arrive first, unless none were sent yet. When a socket
+    /// switches to a new subscription, call this with its last bookmark.
     fn reach(&mut self, bookmark: Bookmark) -> Result<(), Failure>;
 
     /// Waits for the next message. It is cancel-safe. Nothing queues: a late call gets the newest answers.
@@ -154,7 +154,7 @@ pub enum Update {
     State(State),
     /// The node has lost contact with its leader, for the given reason. Sent at once, and then in place of heartbeats.
     Stale(String),
-    /// Pairs of a watch's id and its share of the rows read, which count against its token's limits.
+    /// The rows read on behalf of each watch, as (watch id, rows). They count against the token's limits.
     RowsRead(Vec<(u64, u64)>),
     /// One watch has ended. The others continue.
     Refused {

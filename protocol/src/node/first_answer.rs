@@ -28,7 +28,7 @@ pub enum Outcome {
     Edited(DatabaseInfo),
     /// The request deleted the database.
     Deleted,
-    /// The request deleted the database, and the leader's history lacked the last state.
+    /// The request deleted the database, but its final state is not in the leader's archive, so undeleting may fail.
     DeletedWithoutHistory,
     /// The request started a move, or found that none was needed.
     MoveStarted(MoveStatus),

@@ -28,7 +28,7 @@ pub struct HistoryEntry {
     pub previous_bookmark: Bookmark,
     /// The number of pages written.
     pub pages: u32,
-    /// Whether the database was deleted and undeleted since. Short bookmarks do not name such states.
+    /// Whether the database was later deleted and undeleted. If so, only a full bookmark can refer to this state.
     pub before_undelete: bool,
     /// The transaction's schema changes, tables first.
     pub schema: Vec<SchemaEdit>,

@@ -17,8 +17,8 @@ use crate::placement::MoveAction;
 use crate::rights::Right;
 use crate::template::FromTemplate;
 
-/// Work for a node that is not a client's statements. Only the leader performs it, unless a variant says otherwise. The first
-/// field names the database, if there is one.
+/// An administrative operation: any request other than a SQL query. It runs on the leader unless noted otherwise. A variant's first
+/// field is the database, if it has one.
 #[allow(missing_debug_implementations)] // An output is a closure.
 pub enum Operation {
     /// Creates a database. Returns its `DatabaseInfo`.
@@ -80,7 +80,7 @@ pub enum Operation {
 /// The authorization and audit rule of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rule<'o> {
-    /// The caller needs this right on the target.
+    /// The permission that the caller needs on the target.
     pub right: Right,
     /// What the operation works on.
     pub target: Target<'o>,
@@ -99,18 +99,18 @@ pub enum Target<'o> {
     Name(&'o str),
     /// A database to copy, and the name of the new one. The caller must also be allowed to create the new one.
     Copy(DatabaseId, &'o str),
-    /// A new database to create from a template. The caller must also be allowed to read the template. For creation on first use, it
-    /// is enough that the token names this template, and may read a database of the new name.
+    /// A database to create from a template. The caller also needs read permission on the template. If the database is created
+    /// automatically on first use, the token need only name the template and be allowed to read the new database.
     Template(&'o FromTemplate),
-    /// A database to undelete under this name. Rights are granted by name, so unless that is its former name, the caller also needs
-    /// the rights for creating a branch.
+    /// A database to undelete under the given name. Permissions are granted by name, so a new name also requires the permissions for
+    /// creating a branch.
     Renamed(DatabaseId, &'o str),
-    /// All databases that can match. The caller needs the right on each such name, whether a database has it or not.
+    /// A pattern of database names. The caller needs the permission for every name that could match, even unused ones.
     Pattern(&'o NamePattern),
-    /// A named cluster-wide object, such as a token or a replica. The caller needs the right on all databases.
+    /// A named cluster-wide object, such as a token or a replica. The caller needs the permission on all databases.
     Cluster(&'o str),
-    /// A database with its former UUIDs and its branches. Their names may have had other owners, so the caller needs the right on
-    /// all databases.
+    /// A database with its former UUIDs and its branches. These may have had other owners, so the caller needs the permission on all
+    /// databases.
     Lineage(DatabaseId),
 }
 
@@ -149,7 +149,7 @@ impl Operation {
             Self::Verify(id) => (Administer, Database(*id), Nothing, None),
             Self::Replicas(id) => (Read, Database(*id), Nothing, None),
             Self::SuggestIndexes(id, _) => (Read, Database(*id), Nothing, None),
-            // Any further rights that the file needs are checked as SQLite runs it.
+            // Any further permissions that the file needs are checked as SQLite runs it.
             Self::Import(id, _) => (Write, Database(*id), Nothing, Some("import")),
             Self::Export(id, ..) => (Read, Database(*id), Rows, Some("export")),
             Self::ExportPast(id, ..) => (Read, Database(*id), PastRows("reading a past state"), Some("export")),
@@ -222,7 +222,7 @@ pub struct EditDatabase {
     pub replicated: Option<bool>,
     /// The maximum file size.
     pub size_limit: Option<SizeLimit>,
-    /// What tokens without the right `administer` may do with the database.
+    /// What tokens without the `administer` permission may do with the database.
     pub access: Option<DatabaseAccess>,
     /// Ignore `access` if the current access level equals this.
     pub unless_access: Option<DatabaseAccess>,

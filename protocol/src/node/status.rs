@@ -71,9 +71,9 @@ pub struct ReplicaStatus {
     pub region: Region,
     /// The number of databases that the replica follows.
     pub databases: u64,
-    /// The committed transactions that the replica has not confirmed as applied, over all databases.
+    /// The committed transactions that the replica has not acknowledged as applied, over all databases.
     pub behind: u64,
-    /// The age of the oldest unconfirmed transaction in milliseconds, by the leader's clock. Zero if there is none.
+    /// The age of the oldest unacknowledged transaction in milliseconds, by the leader's clock. Zero if there is none.
     pub confirm_lag_ms: u64,
     /// The base URL that the replica advertises.
     #[serde(default)]
@@ -109,7 +109,7 @@ pub struct DatabaseReplica {
     pub applied: Option<Position>,
     /// An upper bound on the committed transactions that the replica has not applied.
     pub behind: u64,
-    /// The age of the oldest sent but unconfirmed transaction in milliseconds, by the leader's clock. Zero if there is none.
+    /// The age of the oldest sent but unacknowledged transaction in milliseconds, by the leader's clock. Zero if there is none.
     pub lag_ms: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The five traits through which the gateway uses its node. Every [`DatabaseId`] here is the UUID that clients know.
+//! The five traits through which the HTTP layer (the gateway) calls its node. Databases are identified by public [`DatabaseId`].
 //!
-//! The gateway's handlers may use [`Names`] and [`Health`] freely. They reach the other traits only through the request's `Caller`,
-//! which checks its rights (`crates/gateway/src/access/`).
+//! Handlers may call [`Names`] and [`Health`] directly. They reach the other three only through the request's `Caller`, which checks
+//! the client's permissions (`crates/gateway/src/access/`).
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub trait Sql: Send + Sync {
 /// Performs operations other than SQL statements, such as creating or exporting a database.
 #[async_trait]
 pub trait Admin: Send + Sync {
-    /// Performs an operation. A voter that does not lead waits for a running election, which it may win.
+    /// Performs an operation. During an election, a voter first waits to see whether it becomes the leader.
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure>;
 }
 
@@ -56,7 +56,7 @@ pub trait Lists: Send + Sync {
     /// Finds a database by UUID or name. Returns `None` if this node knows of none.
     async fn database(&self, name_or_id: &str) -> Result<Option<DatabaseInfo>, Failure>;
 
-    /// Lists databases by name. It reads only the catalogue, so the sizes are those of an empty database.
+    /// Lists databases in name order. It does not open them, so every size is reported as that of an empty database.
     async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure>;
 
     /// Returns the revoked tokens that this node knows of. Some of them may have expired since.
@@ -78,8 +78,8 @@ pub trait Lists: Send + Sync {
         databases.map(|database| database.position.seq.0).sum()
     }
 
-    /// Lists the deleted databases whose last state is kept, the last deletion first. The list for one `name` may end after
-    /// the first database that is not undeleted.
+    /// Lists the deleted databases that can still be undeleted, newest deletion first. If `name` is given, the list may stop at the
+    /// first match that has not been undeleted already.
     async fn deleted(
         &self,
         call: Call,
@@ -108,7 +108,7 @@ pub trait Lists: Send + Sync {
     }
 }
 
-/// Looks up databases and tokens. The results are for routing, and must not reach a client without a rights check.
+/// Looks up databases and tokens. The results are for routing, and must not reach a client without a permission check.
 #[async_trait]
 pub trait Names: Send + Sync {
     /// Looks up the identifier of a database by UUID or name, in memory.
@@ -119,7 +119,7 @@ pub trait Names: Send + Sync {
         let _ = name_or_id;
     }
 
-    /// Looks up the name of a database, in memory. If there is none, a token that names databases has no right to it.
+    /// Looks up a database's name in memory. If it is unknown, tokens that are scoped by name are denied access.
     fn name(&self, database: DatabaseId) -> Option<String> {
         let _ = database;
         None
@@ -142,8 +142,8 @@ pub trait Names: Send + Sync {
         None
     }
 
-    /// Returns the cell in which a voter's own records place a database: its own, or the other cell of a move. If a move to
-    /// this cell is about to end, it waits for that.
+    /// Returns the cell that has a database according to this voter's catalogue: this cell, or the other side of a move. Waits if a
+    /// move into this cell is about to finish.
     async fn locate(
         &self,
         name_or_id: &str,
@@ -199,7 +199,7 @@ pub trait Health: Send + Sync {
         Duration::ZERO
     }
 
-    /// Fails unless a majority confirms that this node still leads. Its catalogue then has all that was acknowledged before.
+    /// Checks with a quorum that this node is still the leader, so that its catalogue has every acknowledged change.
     async fn confirm_lead(&self, limit: Duration) -> Result<(), Failure> {
         let _ = limit;
         self.ready()

@@ -1,7 +1,7 @@
-//! Statement results and descriptions as libSQL's remote protocol (Hrana) has them.
+//! Writes statement results and descriptions in the JSON of Hrana, libSQL's remote protocol.
 //!
-//! Traps, each of which breaks some client: an integer and a rowid are strings, and blobs have no padding. An infinity is written as
-//! a number too large for a double, which most readers of JSON parse as infinity.
+//! Clients depend on these details: integers and rowids are strings, and base64 has no padding. Infinity is written as `1e999`, which
+//! most JSON parsers read as infinity.
 
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
@@ -22,7 +22,7 @@ pub(super) fn columns(out: &mut Vec<u8>, names: &[&str], types: &[Option<&str>])
         out.extend_from_slice(br#"{"name":"#);
         json::string(out, name);
         out.extend_from_slice(br#","decltype":"#);
-        or_null(out, *declared);
+        write_nullable(out, *declared);
         out.push(b'}');
     });
     out.push(b']');
@@ -40,7 +40,7 @@ pub(super) fn description(out: &mut Vec<u8>, description: &Description<'_>) {
     out.extend_from_slice(br#","params":["#);
     list(out, parameters, |out, name| {
         out.extend_from_slice(br#"{"name":"#);
-        or_null(out, *name);
+        write_nullable(out, *name);
         out.push(b'}');
     });
     out.extend_from_slice(br#"],"is_explain":"#);
@@ -114,7 +114,7 @@ fn list<T>(
     }
 }
 
-fn or_null(out: &mut Vec<u8>, text: Option<&str>) {
+fn write_nullable(out: &mut Vec<u8>, text: Option<&str>) {
     match text {
         Some(text) => json::string(out, text),
         None => out.extend_from_slice(b"null"),

@@ -1,7 +1,7 @@
-//! Keeps the memory that a large answer has reserved.
+//! Charges large responses to the node's memory budget.
 //!
-//! One answer may have 64 MiB, and many clients may ask for such answers at once and read them slowly. An answer counts once it
-//! exceeds 16 KiB, and until its last byte is sent. So small answers never contend for the counter.
+//! Many slow clients could each hold a 64 MiB response in memory. So a response is charged from when it exceeds 16 KiB until its last
+//! byte is sent. Smaller ones are exempt, to avoid contention on the shared counter.
 
 use std::any::Any;
 
@@ -15,7 +15,7 @@ const UNCOUNTED_BYTES: usize = 16 << 10;
 /// A callback that reserves the given bytes of the node's response memory, until its result is dropped.
 pub type AnswerMemory<'a> = dyn Fn(usize) -> Result<Box<dyn Any + Send + Sync>, AnswerLimit> + 'a;
 
-/// One answer's share of the budget. Dropping it frees the share.
+/// The memory charged to the budget for one response. It is released on drop.
 #[derive(Debug, Default)]
 pub(super) struct Reservation {
     bytes: usize,
@@ -23,9 +23,9 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves memory for an answer of `bytes`. The share doubles, as the buffer does.
+    /// Charges the budget for a response of `bytes`. Each increase at least doubles the charge, as the buffer grows that way too.
     #[inline]
-    pub(super) fn hold(
+    pub(super) fn grow_to(
         &mut self,
         bytes: usize,
         memory: &AnswerMemory<'_>,
@@ -38,8 +38,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Ties the share to the finished answer, so that it is freed with the last reference.
-    pub(super) fn keep(self, answer: Vec<u8>) -> Bytes {
+    /// Attaches this reservation to the finished response, so that it is released when the response is dropped.
+    pub(super) fn attach_to(self, answer: Vec<u8>) -> Bytes {
         if self.bytes == 0 {
             return Bytes::from(answer);
         }

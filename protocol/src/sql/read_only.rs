@@ -1,7 +1,6 @@
-//! Checks from their text whether statements only read, so that running them twice does no harm.
+//! Decides from SQL text alone whether statements are read-only, and so safe to run twice.
 //!
-//! Only SQLite knows for sure what a statement does, and it needs the schema. But the first word identifies most reads.
-//! This check takes every other statement for a write.
+//! The check is conservative: anything other than SELECT or VALUES, optionally after a WITH clause, counts as a write.
 
 use super::{Token, TokenKind, tokens};
 

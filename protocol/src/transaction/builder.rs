@@ -11,11 +11,10 @@ use super::{
 };
 use crate::position::{PAGE_SIZE, PageNo};
 
-/// A transaction record under construction: the pages so far, in the order they came.
+/// Builds a transaction record from pages in the order in which SQLite writes them.
 ///
-/// The same page may be pushed again (SQLite's cache spilled and the page changed once more), and a
-/// savepoint may be undone ([`TransactionBuilder::truncate`]); [`TransactionBuilder::finish`] keeps the
-/// last image of each page.
+/// A page may be pushed twice, if it changes again after a cache spill. [`TransactionBuilder::finish`] keeps only its last version.
+/// [`TransactionBuilder::truncate`] rolls back to a savepoint.
 #[derive(Debug)]
 pub struct TransactionBuilder {
     /// Room for the header, then pages with their numbers.
@@ -189,14 +188,14 @@ impl TransactionBuilder {
         let crc = crc32fast::hash(&self.buffer.bytes()[CRC_FROM..]).to_le_bytes();
         self.buffer.overwrite(12, &crc).map_err(no_room)?;
         let mut order = PageOrder::default();
-        order.follow(self.buffer.bytes());
+        order.scan_pages(self.buffer.bytes());
         let is_in_memory = self.is_in_memory();
         Transaction::read(self.buffer.freeze(), &order, is_in_memory)
     }
 }
 
-/// Moves the entries with these indexes to the front, in this order, and returns their count. It works in place, because a node
-/// reserves the memory of a record once.
+/// Moves the entries with the `wanted` indexes to the front, in that order, and returns their count. It works in place, because the
+/// memory budget covers only one copy of a record.
 fn rearrange(entries: &mut [[u8; ENTRY_BYTES]], wanted: impl Iterator<Item = usize>) -> usize {
     // `places` maps an original index to its current slot, and `images` is the inverse.
     let mut places = Vec::from_iter(0..entries.len());

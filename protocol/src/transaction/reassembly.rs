@@ -28,7 +28,7 @@ impl RecordAssembler {
         self.to.extend(piece)?;
         let covered = CRC_FROM.saturating_sub(before).min(piece.len());
         self.crc.update(&piece[covered..]);
-        self.order.follow(self.to.bytes());
+        self.order.scan_pages(self.to.bytes());
         Ok(())
     }
 

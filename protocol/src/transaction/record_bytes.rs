@@ -1,14 +1,14 @@
-//! Keeps the bytes of a mapped record away from system calls.
+//! Prevents a memory-mapped transaction record from being passed to a system call.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 
-/// The bytes of a record or of a part of one, on the heap or in a mapped file.
+/// The bytes of all or part of a transaction record, on the heap or in a memory-mapped file.
 ///
-/// A signal handler decrypts an encrypted file when this process reads its mapping. A system call raises no signal, and fails with
-/// `EFAULT`. So this type hands out mapped bytes only as copies.
+/// The mapping of an encrypted file is decrypted on first access, by a signal handler. A system call that reads it does not trigger
+/// the handler, and fails with `EFAULT`. So this type exposes mapped bytes only as copies.
 #[derive(Clone, Debug, Default)]
 pub struct RecordBytes {
     pub(super) bytes: Bytes,

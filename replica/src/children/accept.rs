@@ -22,13 +22,13 @@ use tokio::time::timeout;
 use super::source::{ParentSource, linger};
 use crate::Replica;
 use crate::cell_stream::CellStream;
-use crate::config::{CONNECT_WAIT, SUCCESSOR_WAIT};
+use crate::config::{CONNECT_TIMEOUT, FAILOVER_TIMEOUT};
 use crate::outbox::Outbox;
 use crate::state::ReplicaState;
 
-/// How long a child's request waits for this node to reach the leader, so that children stay through an election.
-const LEADER_WAIT: Duration = SUCCESSOR_WAIT;
-const _: () = assert!(LEADER_WAIT.as_millis() < CONNECT_WAIT.as_millis());
+/// How long a connecting child waits for this node to reach the leader. Long enough that an election does not drive children away.
+const LEADER_TIMEOUT: Duration = FAILOVER_TIMEOUT;
+const _: () = assert!(LEADER_TIMEOUT.as_millis() < CONNECT_TIMEOUT.as_millis());
 
 type Refusal = (StatusCode, String);
 
@@ -88,7 +88,7 @@ async fn accept(
         return Err((StatusCode::TOO_MANY_REQUESTS, text));
     }
     let feed = children.feed(&stream);
-    let Ok(outbox) = timeout(LEADER_WAIT, catch_up(state, &stream, &feed)).await else {
+    let Ok(outbox) = timeout(LEADER_TIMEOUT, catch_up(state, &stream, &feed)).await else {
         // Keep the stream connecting: a distant leader may take longer, and is then ready for the child's retry.
         linger(state, stream);
         return Err(no_leader());
@@ -130,9 +130,9 @@ async fn accept(
     Ok(Arc::new(shipper).upgrade(introduction, admitted, headers, upgrade))
 }
 
-/// Waits until this node has received all that the cell had committed when the child asked. Returns the connection to the leader.
+/// Waits until this node has received everything committed before the child connected. Returns the connection to the leader.
 ///
-/// So no child leaves a working source for a parent that is cut off, and a catalogue that is ahead of the feed is ahead of the cell.
+/// This keeps a child from switching to a partitioned parent. It also shows that a child's newer catalogue is not due to this node's lag.
 async fn catch_up(state: &ReplicaState, stream: &CellStream, feed: &Arc<Feed>) -> Arc<Outbox> {
     let catalogue = state
         .catalogue_copy
@@ -142,7 +142,7 @@ async fn catch_up(state: &ReplicaState, stream: &CellStream, feed: &Arc<Feed>) -
     loop {
         stream
             .probes
-            .later_answer(std::mem::take(&mut is_first))
+            .wait_for_new_probe(std::mem::take(&mut is_first))
             .await;
         if catalogue.is_none_or(|copy| copy.relay_to(feed))
             && let Some(outbox) = stream.outbox().clone()

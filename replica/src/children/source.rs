@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::cell_stream::StreamUse;
-use crate::config::WAKE_WAIT;
+use crate::config::REOPEN_TIMEOUT;
 use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::copy_status::Condition;
 use crate::demand::{self, CopyGuard};
@@ -27,7 +27,7 @@ use crate::sabotage;
 use crate::state::ReplicaState;
 
 /// The timeout for the leader's reply to a probe. Even a late reply bounds staleness, and shows the child progress.
-const CONFIRM_WAIT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the feed and the copies that a child used are kept after its stream ends, as it does at every election.
 const LINGER: Duration = Duration::from_secs(15);
 
@@ -141,10 +141,10 @@ impl Source for ParentSource {
     }
 
     fn confirm(&self, _: Term, is_urgent: bool) -> BoxFuture<'_, bool> {
-        let answer = self.stream.probes.later_answer(is_urgent);
+        let answer = self.stream.probes.wait_for_new_probe(is_urgent);
         Box::pin(async move {
             sabotage::answers_probes_itself()
-                || (timeout(CONFIRM_WAIT, answer).await.is_ok() && !self.has_ended())
+                || (timeout(PROBE_TIMEOUT, answer).await.is_ok() && !self.has_ended())
         })
     }
 
@@ -171,7 +171,7 @@ impl Source for ParentSource {
         if self.outbox.takes_children {
             let children = &self.state.resources.children;
             children.report(&self.stream, &self.outbox);
-            let answer = self.stream.probes.later_answer(true);
+            let answer = self.stream.probes.wait_for_new_probe(true);
             self.outbox.end_token().run_until_cancelled(answer).await;
         }
     }
@@ -182,7 +182,7 @@ impl Source for ParentSource {
 
     async fn open(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
         let copy = self.state.copy(database)?;
-        let open = copy.awake(Instant::now() + WAKE_WAIT).await?;
+        let open = copy.ensure_open(Instant::now() + REOPEN_TIMEOUT).await?;
         Some(Arc::new(ImageSource { copy, open }))
     }
 

@@ -1,11 +1,12 @@
-//! Applies the stream to one copy. One thread at a time owns it.
+//! The applier writes the replication stream to one local copy of a database. It runs on one thread at a time.
 //!
 //! The applier makes every decision about a copy, in the order of its inbox:
 //!
 //! - When a connection comes up, it sends the copy's position to the source.
-//! - It verifies and applies transactions in batches, publishes and confirms the position, and checkpoints when that is due.
+//! - It verifies and applies transactions in batches, publishes the new position, acknowledges it to the source, and checkpoints when
+//!   that is due.
 //! - When the source asks for hashes and sends an image, [`Resync`] collects its pages, over as many connections as it takes. A small
-//!   image is applied as one transaction. Otherwise a new file replaces the old one after the last read of that has ended.
+//!   image is applied as one transaction. Otherwise a new file replaces the old one once its last reader has finished.
 //! - If a transaction does not follow the copy's position, or fails its checksum, the applier asks for an image. Diverged content is
 //!   never read again. Content that is only old may still be read.
 //! - It closes the files of an idle copy ([`Condition::Asleep`]), and opens them for the next read or transaction.
@@ -47,10 +48,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The pause before subscribing again to a database that the source reported as dropped.
 const DROPPED_PAUSE: Duration = Duration::from_secs(1);
-/// The first pause before a parent is asked again. It doubles up to [`DROPPED_PAUSE`], or for a dropped database to [`PAUSE_MAX`].
+/// The initial backoff for resubscribing at a parent. It doubles up to [`DROPPED_PAUSE`], or after `Dropped` to [`PAUSE_MAX`].
 const PARENT_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// After this many `NotYet` replies in a row (half a minute), reads are forwarded. The parent's disk may have failed.
-const WITHHELD_MAX: u8 = 35;
+const NOT_YET_REPLIES_MAX: u8 = 35;
 
 /// The part of a copy that changes its files.
 #[derive(Debug)]
@@ -65,7 +66,7 @@ pub(crate) struct Applier {
     paused: Option<Box<PausedResync>>,
     /// Frames of the WAL when it was last checkpointed.
     frames_checkpointed: u32,
-    /// The resynchronisations that failed in a row. After the first failure, no hashes are sent.
+    /// The number of consecutive failed resyncs. After a failure the replica sends no page hashes, so it gets all pages.
     resyncs_failed: u32,
     /// The backoff for retries after storage failures.
     backoff: Backoff,
@@ -119,16 +120,16 @@ enum AfterRelease {
 }
 
 impl Applier {
-    /// Creates an applier. It opens the files on [`Command::Open`], or with `is_read` once the previous copy of this database has
+    /// Creates an applier. It opens the files on [`Command::Open`], or with `has_former_copy` once the previous copy of this database has
     /// released them.
-    pub(crate) fn new(id: LocalId, resources: Arc<Resources>, is_read: bool) -> Self {
+    pub(crate) fn new(id: LocalId, resources: Arc<Resources>, has_former_copy: bool) -> Self {
         Self {
             id,
             resources,
             files: None,
             released: None,
             outbox: None,
-            phase: if is_read {
+            phase: if has_former_copy {
                 Phase::Releasing(AfterRelease::Open)
             } else {
                 Phase::Idle

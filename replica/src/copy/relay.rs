@@ -1,8 +1,7 @@
-//! How a parent's copy passes its transactions on to the feed of the children.
+//! Relays the transactions that a parent replica receives into the feed (the in-memory buffer) for its child replicas.
 //!
-//! While a child follows the database, the feed has all that the leader has sent of it, and the leader is sending all that it
-//! commits. Any code that breaks this invariant calls [`Relay::interrupt`] first: before the next message of the leader is read, or
-//! before a message is sent to the leader. All of it happens under the lock of the inbox.
+//! While a child is subscribed to a database, the feed must miss none of the leader's commits. Code that may cause a gap must call
+//! [`Relay::interrupt`] before another message is read from or sent to the leader. All calls hold the copy's inbox lock.
 
 use std::sync::{Arc, Weak};
 
@@ -42,8 +41,8 @@ impl Relay {
 }
 
 impl DatabaseCopy {
-    /// Pushes all further transactions into `feed`. Returns whether a child can follow now: the copy is intact, and a probe has shown
-    /// that the leader sends it.
+    /// Relays all further transactions into `feed`. Returns whether a child may subscribe now: the copy is intact, and a freshness
+    /// probe has shown that the leader streams this database without a gap.
     pub(crate) fn relay_to(&self, feed: &Arc<Feed>) -> bool {
         let proof = self.stream.probes.proof();
         let mut inbox = self.inbox.lock();

@@ -78,7 +78,7 @@ pub(super) fn load_all(state: &ReplicaState) -> io::Result<Vec<(LocalId, Option<
 pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
     state
         .copy_set
-        .on_files([stored.listing.entry.id], move |[directory]| {
+        .queue_file_job([stored.listing.entry.id], move |[directory]| {
             directory.create_dir_all()?;
             directory.join(LISTING).replace(&encode(MAGIC, &stored))
         });
@@ -86,7 +86,7 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
 
 /// Queues the removal of a database's files, unless they are in use by a `DatabaseCopy`.
 pub(super) fn remove(state: &ReplicaState, id: LocalId) {
-    state.copy_set.on_files([id], |[directory]| {
+    state.copy_set.queue_file_job([id], |[directory]| {
         // The directory is renamed first, so that a crash cannot leave half a copy.
         let deleted = directory.with_extension(DELETED);
         if_exists(deleted.remove_dir_all())?;
@@ -99,7 +99,7 @@ pub(super) fn remove(state: &ReplicaState, id: LocalId) {
 ///
 /// The pages get no position, because the new cell's history lacks the states before the move.
 pub(super) fn reuse_pages(state: &ReplicaState, from: LocalId, to: LocalId) {
-    state.copy_set.on_files([from, to], |[from, to]| {
+    state.copy_set.queue_file_job([from, to], |[from, to]| {
         let has_pages = |path: &DiskPath| path.size().is_ok_and(|size| size > PAGE_SIZE as u64);
         let pages = [from.join(MAIN_FILE), ImageReceiver::path_in(&from)];
         let Some(pages) = pages
@@ -111,7 +111,7 @@ pub(super) fn reuse_pages(state: &ReplicaState, from: LocalId, to: LocalId) {
         };
         to.create_dir()?;
         pages.rename(&ImageReceiver::path_in(&to))?;
-        // This marker makes the copy request an image, instead of the transaction that brought all pages to the new cell.
+        // Mark the copy as superseded, so that it fetches only differing pages and not the move's transaction, which has all pages.
         supersede(&to)
     });
     remove(state, from);

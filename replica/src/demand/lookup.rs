@@ -13,13 +13,13 @@ use tidemark_protocol::{DatabaseId, Failure, LocalId};
 use tokio::time::{Instant, timeout};
 
 use super::files;
-use super::misses::reads_for;
+use super::misses::reads_before_fetch;
 use super::placing::{self, FetchPolicy, apply_listing};
 use super::table::{OnDemandCopy, Table};
 use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
-pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(5);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a look-up that brought no copy.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The most concurrent lookups for reads. Revalidations and pins each have the same limit.
@@ -41,10 +41,10 @@ pub(super) async fn serve(state: &Arc<ReplicaState>) -> Infallible {
         while reads.len() < LOOKUPS_MAX
             && let Some(name) = demand.misses.lock().next()
         {
-            reads.push(for_reads(state, name));
+            reads.push(fetch_after_misses(state, name));
         }
         while let Some(uuid) = demand.table.write().checks.begin(LOOKUPS_MAX) {
-            checks.push(check(state, uuid));
+            checks.push(revalidate(state, uuid));
         }
         tokio::select! {
             biased;
@@ -55,11 +55,11 @@ pub(super) async fn serve(state: &Arc<ReplicaState>) -> Infallible {
     }
 }
 
-async fn for_reads(state: &Arc<ReplicaState>, name: String) {
+async fn fetch_after_misses(state: &Arc<ReplicaState>, name: String) {
     let misses = &state.demand.misses;
     let (mut needed, mut pause) = (1, RETRY_PAUSE);
     let fetched = fetch(state, &name, |listing| {
-        needed = reads_for(listing.file_size);
+        needed = reads_before_fetch(listing.file_size);
         if misses.lock().reads(&name) >= needed {
             return FetchPolicy::IfSpace;
         }
@@ -99,7 +99,7 @@ pub(super) async fn fetch(
     let mut status = copy.watch_status();
     drop(
         timeout(
-            LOOKUP_WAIT,
+            LOOKUP_TIMEOUT,
             status.wait_for(|status| status.position.is_some()),
         )
         .await,
@@ -108,7 +108,7 @@ pub(super) async fn fetch(
 }
 
 /// Revalidates the listing of a database that has files here. After a failure, `pause_and_check` queues it again.
-async fn check(state: &Arc<ReplicaState>, uuid: DatabaseId) {
+async fn revalidate(state: &Arc<ReplicaState>, uuid: DatabaseId) {
     let was_connected = state.own.is_connected();
     let found = find(state, &uuid.to_string()).await;
     let table = &mut *state.demand.table.write();
@@ -139,7 +139,7 @@ fn on_unknown(state: &Arc<ReplicaState>, table: &mut Table, uuid: DatabaseId) {
         placing::remove(state, table, id);
     } else if held.followed.is_none() {
         held.is_stale = true;
-        // Resume the copy to get the stream's verdict, and mark it as read so that it is not paused again before that arrives.
+        // Resubscribe to see whether the source replies `Dropped`. Mark the copy as read, so that it is not paused again meanwhile.
         held.read.set(Instant::now());
         placing::follow(state, held);
     }
@@ -170,7 +170,7 @@ pub(crate) async fn keep(
     let kept = |table: &Table| {
         let held = table
             .get(id)
-            .filter(|held| held.listing.cell == cell && held.is_expected())?;
+            .filter(|held| held.listing.cell == cell && held.is_active())?;
         Some(CopyGuard {
             copy: Arc::clone(&held.followed.as_ref()?.copy),
             jurisdiction: held.listing.entry.jurisdiction.clone(),
@@ -181,11 +181,11 @@ pub(crate) async fn keep(
         return Ok(Some(kept));
     }
     let path = format!("{NAMES_PATH}/{id}?local=true");
-    let found = directory(state).get(cell, &path, Deadline::after(LOOKUP_WAIT));
+    let found = directory(state).get(cell, &path, Deadline::after(LOOKUP_TIMEOUT));
     let Whereabouts::Here(listing) = found.await? else {
         return Ok(None);
     };
-    let listing = accepted(state, *listing)?;
+    let listing = validate_listing(state, *listing)?;
     let table = &mut *state.demand.table.write();
     apply_listing(state, table, listing, FetchPolicy::Always);
     Ok(kept(table))
@@ -193,9 +193,13 @@ pub(crate) async fn keep(
 
 async fn find(state: &ReplicaState, name_or_id: &str) -> Result<Option<Listing>, Failure> {
     let found = directory(state)
-        .find(name_or_id, Deadline::after(LOOKUP_WAIT))
+        .find(name_or_id, Deadline::after(LOOKUP_TIMEOUT))
         .await;
-    let found = found.and_then(|found| found.map(|listing| accepted(state, listing)).transpose());
+    let found = found.and_then(|found| {
+        found
+            .map(|listing| validate_listing(state, listing))
+            .transpose()
+    });
     found.inspect_err(|failure| {
         state.metrics().demand.failed_lookups.inc();
         tracing::debug!(database = name_or_id, %failure, "a database cannot be looked up");
@@ -213,7 +217,7 @@ pub(super) fn directory(state: &ReplicaState) -> &Directory {
 }
 
 /// Fails if the listing is of a cell that this replica would not follow.
-fn accepted(state: &ReplicaState, listing: Listing) -> Result<Listing, Failure> {
+fn validate_listing(state: &ReplicaState, listing: Listing) -> Result<Listing, Failure> {
     let Listing { cluster, cell, .. } = listing;
     if state.cluster() == Some(cluster) && state.has_cell(cell) && !state.refuses(cell) {
         return Ok(listing);

@@ -49,7 +49,7 @@ impl Collector for DemandCollector {
             |test: fn(&&OnDemandCopy) -> bool| Some(table.all().filter(test).count() as u64);
         let pinned = table
             .all()
-            .filter(|held| held.must_stay())
+            .filter(|held| held.is_unevictable())
             .map(OnDemandCopy::bytes);
         #[rustfmt::skip]
         let gauges = [

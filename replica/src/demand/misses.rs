@@ -32,7 +32,7 @@ struct Count {
 }
 
 /// Returns how many reads make a database of this size worth fetching.
-pub(super) fn reads_for(bytes: u64) -> u64 {
+pub(super) fn reads_before_fetch(bytes: u64) -> u64 {
     if bytes <= SMALL_BYTES {
         1
     } else {
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn large_database_needs_its_reads_within_the_window() {
         assert_eq!(
-            [0, 10_000_000, 20 << 20, 10 << 30].map(reads_for),
+            [0, 10_000_000, 20 << 20, 10 << 30].map(reads_before_fetch),
             [1, 1, 5, 2560]
         );
         let (mut misses, now) = (Misses::default(), Instant::now());

@@ -9,7 +9,7 @@ use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, Failure};
 
-use super::lookup::{LOOKUP_WAIT, LOOKUPS_MAX, RETRY_PAUSE, directory, fetch};
+use super::lookup::{LOOKUP_TIMEOUT, LOOKUPS_MAX, RETRY_PAUSE, directory, fetch};
 use super::placing::FetchPolicy;
 use super::table::OnDemandCopy;
 use super::upkeep::lookup_interval;
@@ -54,7 +54,7 @@ async fn fetch_pin(state: &Arc<ReplicaState>, pin: &str) -> Result<(), Failure> 
     loop {
         let path = format!("{NAMES_PATH}?prefix={prefix}&after={after}");
         let names: Vec<String> = directory(state)
-            .get(CellId::HOME, &path, Deadline::after(LOOKUP_WAIT))
+            .get(CellId::HOME, &path, Deadline::after(LOOKUP_TIMEOUT))
             .await?;
         let Some(last) = names.last() else {
             return outcome;
@@ -79,7 +79,7 @@ async fn fetch_missing(state: &Arc<ReplicaState>, name: String) -> Result<(), Fa
             .table
             .read()
             .find(&name)
-            .is_some_and(OnDemandCopy::is_expected)
+            .is_some_and(OnDemandCopy::is_active)
     {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Acts on a listing: follows, pauses or removes a copy. The caller has locked the table, and work on files is only queued.
+//! Starts, pauses or removes on-demand copies. Callers hold the table's lock, so file operations are only queued.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn apply_listing(
     let CatalogueEntry {
         id, uuid, moves, ..
     } = listing.entry;
-    // Ignore a listing from before a known move. Only a cell's recovery undoes a move, and then the later local id is dropped.
+    // Ignore a listing from before a known move, unless the moved copy was dropped: a cell's recovery may have undone the move.
     if table
         .of_uuid(uuid)
         .is_some_and(|held| held.listing.entry.moves > moves && !held.was_dropped)
@@ -85,7 +85,7 @@ pub(super) fn apply_listing(
         None => (OnDemandCopy::new(listing, &state.config.pins), true),
     };
     let is_cheap = has_files || before.is_some();
-    if held.must_stay() {
+    if held.is_unevictable() {
         want = FetchPolicy::Always;
     } else if before.is_some_and(|it| it.was_followed) || (is_cheap && want == FetchPolicy::IfCheap)
     {

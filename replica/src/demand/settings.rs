@@ -1,7 +1,7 @@
 //! The cluster settings at a replica without a catalogue: the key of bookmarks, the revoked tokens and the cells.
 //!
-//! They come from the leader of the replica's own cell by a long poll, and only while the stream has accepted that cell. They are
-//! stored, so a restart works without reaching the cell.
+//! The replica long-polls its own cell's leader for them, and takes updates only while its replication stream is connected. They are
+//! saved to disk, so a restart works without reaching the cell.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::metrics::Age;
 use crate::state::ReplicaState;
 
 /// The timeout of the long poll. It is longer than the time for which a leader holds the request.
-const POLL_WAIT: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the poll checks that its node is still the stream's leader.
 const LEADER_POLL_EVERY: Duration = Duration::from_millis(200);
 
@@ -97,12 +97,12 @@ pub(super) async fn poll_settings(state: &Arc<ReplicaState>) -> Infallible {
         };
         let answer = tokio::select! {
             biased;
-            answer = client.get(CellId::HOME, &path, Deadline::after(POLL_WAIT)) => answer,
+            answer = client.get(CellId::HOME, &path, Deadline::after(POLL_TIMEOUT)) => answer,
             () = replaced => continue,
         };
         let taken = match answer {
             Ok(_) if leader().is_none() => continue,
-            Ok(new) => take(state, new, &mut stored).await,
+            Ok(new) => apply_and_store(state, new, &mut stored).await,
             Err(failure) => Err(failure.message),
         };
         let failure = taken.err().map(|reason| format!("{url}: {reason}"));
@@ -119,7 +119,7 @@ pub(super) async fn poll_settings(state: &Arc<ReplicaState>) -> Infallible {
 }
 
 /// Adopts and stores the leader's answer. `stored` is the version on disk.
-async fn take(
+async fn apply_and_store(
     state: &ReplicaState,
     new: ClusterSettings,
     stored: &mut Option<String>,

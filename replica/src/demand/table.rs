@@ -116,7 +116,7 @@ impl OnDemandCopy {
     }
 
     /// Whether the copy serves reads, or will once it has reached its listing's position.
-    pub(super) fn is_expected(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.followed.is_some() && !self.is_stale
     }
 
@@ -136,13 +136,13 @@ impl OnDemandCopy {
     }
 
     /// Whether a pin or a child replica needs the copy, whatever the disk budget.
-    pub(super) fn must_stay(&self) -> bool {
+    pub(super) fn is_unevictable(&self) -> bool {
         self.is_pinned || Arc::strong_count(&self.keepers) > 1
     }
 
     /// Whether the copy must not be evicted, or was read within this time.
     pub(super) fn is_used(&self, within: Duration) -> bool {
-        self.must_stay() || (self.followed.is_some() && self.read.get() < within)
+        self.is_unevictable() || (self.followed.is_some() && self.read.get() < within)
     }
 }
 
@@ -211,7 +211,7 @@ impl Table {
         let Some(held) = self.held.get_mut(&id) else {
             return;
         };
-        if held.is_expected() && !held.serves() {
+        if held.is_active() && !held.serves() {
             bytes = bytes.max(held.expected_bytes());
         }
         self.bytes = self.bytes - held.bytes + bytes;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::files::{self, StoredListing};
 use super::table::{Leftover, OnDemandCopy, Table};
 use super::{lookup, pins, placing, settings};
-use crate::config::SUCCESSOR_WAIT;
+use crate::config::FAILOVER_TIMEOUT;
 use crate::copy_status::{Condition, Status};
 use crate::state::ReplicaState;
 
@@ -197,14 +197,14 @@ fn pause_and_check(state: &ReplicaState, table: &mut Table) {
     let (now, idle) = (Instant::now(), state.config.copies_idle);
     let mut due = Vec::new();
     for held in table.all_mut() {
-        if held.must_stay() {
+        if held.is_unevictable() {
             held.read.set(now);
         }
         let every = match &held.followed {
             None => idle,
             Some(_) if !state.has_cell(held.listing.cell) => TICK,
             // Do not pause a copy while its cell is unreachable: nothing else can answer its reads.
-            Some(it) if it.stream.disconnected_for() > SUCCESSOR_WAIT => lookup_interval(state),
+            Some(it) if it.stream.disconnected_for() > FAILOVER_TIMEOUT => lookup_interval(state),
             Some(it) if it.stream.is_connected() && !held.is_used(idle) => {
                 placing::pause(state, held);
                 continue;
@@ -255,7 +255,7 @@ fn enforce_budget(state: &ReplicaState, table: &mut Table) -> bool {
     };
     let mut order: Vec<_> = table
         .all()
-        .filter(|held| !held.must_stay())
+        .filter(|held| !held.is_unevictable())
         .map(rank)
         .collect();
     order.sort_unstable();

@@ -1,8 +1,9 @@
 //! Whether waiting for a copy is expected to be faster than forwarding the read.
 //!
 //! The state that a read needs was committed before the read arrived, so it is already on its way. On a stream without lag it arrives
-//! within half a round trip, sooner than any other node could answer. If the stream lags, or much is received and not applied, the
-//! wait is estimated from the number of missing transactions and from their recent pace. It is then compared with the round trip.
+//! within half a round trip, sooner than any other node could answer. If the stream lags, or many received transactions are not yet
+//! applied, the wait is estimated from the number of missing transactions and the recent time per transaction. The read is forwarded
+//! if that exceeds a round trip.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ impl Forecast {
     }
 
     /// Whether forwarding is expected to be faster than waiting for a proof that the copy is at most `bound` stale.
-    pub(crate) fn forwards_for(&self, bound: Duration) -> bool {
+    pub(crate) fn should_forward_for(&self, bound: Duration) -> bool {
         // When a proof arrives, it is already as old as its probe's latency.
         let too_old = self
             .round_trip

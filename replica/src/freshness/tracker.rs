@@ -1,16 +1,16 @@
-//! How fresh one copy is proved to be.
+//! Bounds the staleness of one copy, using the source's replies to freshness probes.
 //!
-//! A copy is *complete* as of a probe ([`FreshnessTracker::freshness`]) if all of this holds:
+//! A copy has everything committed before an answered probe was sent ([`FreshnessTracker::freshness`]) if all of this holds:
 //!
 //! 1. The probe was sent after the request to follow the database, on the same connection, and after the end of its last image.
 //! 2. No image is awaited, the source has not dropped the database, and the replica has not removed the copy.
 //! 3. Readers see the last transaction that was received.
 //!
-//! An image has what was committed when it began. What was committed later arrives after its end, and the source answers probes
-//! meanwhile. So a probe from before that end proves nothing about this database.
+//! During an image (snapshot) transfer, the source holds back the database's new transactions but still answers probes. So probes
+//! sent before the transfer ended are ignored.
 //!
 //! Messages reach a copy's inbox in the order of their arrival, and an answer counts only once all earlier messages are there. So
-//! a caller that reads the proof first and the inbox second sees everything that the proof covers.
+//! callers must read the latest answer (the `Proof`) before the inbox, to see every message that it covers.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +42,8 @@ pub(crate) struct FreshnessTracker {
     behind: Option<Behind>,
     /// Whether the database was added while the replica ran, and has neither caught up nor fallen behind since.
     is_new: bool,
-    /// See [`CopyFreshness::is_refused`].
-    is_refused: bool,
+    /// See [`CopyFreshness::is_refused_by_parent`].
+    is_refused_by_parent: bool,
     is_removed: bool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct FreshnessTracker {
 pub(crate) struct Behind {
     pub(crate) since: Instant,
     /// Whether all replicas are likely to lag on this database, so that `/ready` ignores it: see [`crate::lag`].
-    pub(crate) is_shared: bool,
+    pub(crate) affects_all_replicas: bool,
     had_image: bool,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct CopyFreshness {
     /// See [`super::Forecast::work`].
     pub(crate) work: Option<Duration>,
     /// Whether the parent replica refuses to send the database. The copy may then stay stale for ever, and is not read.
-    pub(crate) is_refused: bool,
+    pub(crate) is_refused_by_parent: bool,
 }
 
 impl FreshnessTracker {
@@ -93,19 +93,19 @@ impl FreshnessTracker {
     }
 
     /// Records that the source has asked for hashes.
-    pub(crate) fn fell_behind(&mut self, proof: Option<Proof>) {
+    pub(crate) fn mark_behind(&mut self, proof: Option<Proof>) {
         let behind = self.behind(proof).unwrap_or_else(|| Behind {
             since: Instant::now(),
-            is_shared: std::mem::take(&mut self.is_new) || self.has_received_all(proof),
+            affects_all_replicas: std::mem::take(&mut self.is_new) || self.has_received_all(proof),
             had_image: false,
         });
         // A copy that needs a second image is not keeping up, so its lag is this replica's own.
-        let is_shared = behind.is_shared && !behind.had_image;
+        let affects_all_replicas = behind.affects_all_replicas && !behind.had_image;
         self.behind = Some(Behind {
-            is_shared,
+            affects_all_replicas,
             ..behind
         });
-        self.interrupted();
+        self.record_gap();
     }
 
     /// Returns whether the copy is still behind. The caller must have read `proof` first.
@@ -160,7 +160,7 @@ impl FreshnessTracker {
     }
 
     /// Records that an image is to come.
-    pub(crate) fn interrupted(&mut self) {
+    pub(crate) fn record_gap(&mut self) {
         self.gap = Gap::Image;
     }
 
@@ -170,18 +170,18 @@ impl FreshnessTracker {
     }
 
     /// Records that the parent replica refuses the database. Returns false if that was recorded already.
-    pub(crate) fn refused(&mut self) -> bool {
+    pub(crate) fn mark_refused(&mut self) -> bool {
         self.behind = None;
-        !std::mem::replace(&mut self.is_refused, true)
+        !std::mem::replace(&mut self.is_refused_by_parent, true)
     }
 
     /// Records that the stream's messages no longer reach the copy. No probe counts from now on, even if the applier subscribes again.
-    pub(crate) fn removed(&mut self) {
+    pub(crate) fn mark_removed(&mut self) {
         self.is_removed = true;
     }
 
     /// Records that the replica is about to unsubscribe. No later probe counts.
-    pub(crate) fn unfollowed(&mut self) {
+    pub(crate) fn mark_unfollowed(&mut self) {
         self.followed = None;
     }
 
@@ -232,7 +232,7 @@ impl FreshnessTracker {
             backlog: !self.is_applied(status),
             pace: self.pace,
             work: self.work,
-            is_refused: self.is_refused,
+            is_refused_by_parent: self.is_refused_by_parent,
         }
     }
 
@@ -247,7 +247,7 @@ impl FreshnessTracker {
     }
 
     fn apply_proof(&mut self, status: &Status, proof: Option<Proof>) {
-        self.is_refused = self.is_refused && !self.has_received_all(proof);
+        self.is_refused_by_parent = self.is_refused_by_parent && !self.has_received_all(proof);
         let intact = matches!(
             status.condition,
             Condition::Following | Condition::Detached | Condition::Asleep { .. }
@@ -322,13 +322,16 @@ mod tests {
         };
         let mut tracker = FreshnessTracker::default();
         tracker.followed(2);
-        tracker.fell_behind(proof(2));
+        tracker.mark_behind(proof(2));
         let first = tracker.behind(proof(2)).expect("an image is due");
-        assert!(first.is_shared);
+        assert!(first.affects_all_replicas);
         image(&mut tracker);
-        tracker.fell_behind(proof(1));
+        tracker.mark_behind(proof(1));
         let second = tracker.behind(proof(2)).expect("another is due");
-        assert_eq!((second.since, second.is_shared), (first.since, false));
+        assert_eq!(
+            (second.since, second.affects_all_replicas),
+            (first.since, false)
+        );
         image(&mut tracker);
         assert!(tracker.behind(proof(1)).is_some());
         assert!(tracker.behind(proof(2)).is_none());
@@ -370,7 +373,7 @@ mod tests {
     #[test]
     fn image_lets_only_probes_from_after_its_end_prove_anything() {
         let mut tracker = following();
-        tracker.interrupted();
+        tracker.record_gap();
         let announced = proof(1);
         tracker.image_begun(at(9));
         let begun = proof(1);
@@ -391,7 +394,7 @@ mod tests {
     #[test]
     fn rest_of_an_image_that_was_given_up_closes_no_gap() {
         let mut tracker = following();
-        tracker.interrupted();
+        tracker.record_gap();
         tracker.image_begun(at(9));
         let here = status(9, Condition::Following);
         tracker.restart(&here, None, true);
@@ -399,7 +402,7 @@ mod tests {
         tracker.image_ended();
         assert_eq!(complete(&mut tracker, &here, proof(1)), None);
         tracker.image_begun(at(9));
-        tracker.interrupted();
+        tracker.record_gap();
         tracker.image_ended();
         assert_eq!(complete(&mut tracker, &here, proof(1)), None);
         tracker.image_begun(at(9));

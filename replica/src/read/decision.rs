@@ -1,4 +1,4 @@
-//! Decides from a copy's status, without I/O, whether a read runs now, waits or misses its contract.
+//! Decides from a copy's status, without I/O, whether a read runs now, waits or cannot be served from this copy.
 //!
 //! A read that may be forwarded waits only while the [`Forecast`] predicts that waiting is faster. Any other read waits for as long
 //! as its deadline allows.
@@ -108,7 +108,7 @@ pub(crate) fn decide(
         (Some(_), _) if !requirement.is_fresh() => {
             let staleness = requirement.staleness;
             let late = forecast.zip(requirement.bound);
-            let late = late.is_some_and(|(forecast, bound)| forecast.forwards_for(bound));
+            let late = late.is_some_and(|(forecast, bound)| forecast.should_forward_for(bound));
             (Miss::Old { staleness }, may_forward && late)
         }
         (Some(_), _) if status.readable() => return Decision::Read,

@@ -1,17 +1,18 @@
 //! Backs up (*sets aside*) the copies that may hold writes that a recovered cell lacks.
 //!
-//! A copy of an earlier epoch is overwritten without a backup only with proof: it is empty, it has the checksum of the state that the
-//! cell began with, or the cell's [history confirms](super::ancestry) that it led to that state. A lower sequence number is no proof.
+//! A copy of an earlier epoch is overwritten without a backup only if the cell provably has its writes: the copy is empty, it has the
+//! checksum of the state that the cell was restored to, or the cell's [history confirms](super::ancestry) that it led to that state.
+//! A lower sequence number is no proof.
 //!
-//! This happens before the replica accepts anything from that cell, its term included:
+//! The backup is made before the replica accepts anything from that cell, its term included:
 //!
 //! 1. The files of each such copy, and those of the catalogue, are copied to `data/set-aside.new/databases/` and synced.
 //! 2. The folder is moved into `data/set-aside/`, durably. It is laid out as a replica's data directory.
 //! 3. Each of the originals gets the file `superseded`: it may be replaced by any state of the new cell.
 //! 4. The [cluster file](crate::cluster_file) gets the new epoch.
 //!
-//! Until the last step is durable no original changes, and a crash or a failure makes the next connection begin again. At worst
-//! there are two folders then. Only the operator removes one.
+//! Until the last step is durable no original changes, and a crash or a failure makes the next connection begin again. At worst that
+//! leaves a duplicate backup folder. Only the operator removes these folders.
 
 use std::io;
 use std::sync::Arc;
@@ -46,10 +47,10 @@ pub(crate) async fn set_aside(
     });
     let mut held = held.await?;
     held.retain(|database| state.is_from(&stream, *database));
-    let copied = copy_unproved(state, held, Some(&restore), ancestry).await?;
+    let copied = back_up_unverified(state, held, Some(&restore), ancestry).await?;
     let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
     let catalogue = Vec::from_iter(stream.holds_catalogue.then_some(LocalId::CATALOGUE));
-    let catalogue = copy_unproved(state, catalogue, only_if_unproved, ancestry).await?;
+    let catalogue = back_up_unverified(state, catalogue, only_if_unproved, ancestry).await?;
     let is_needed = !catalogue.is_empty() || !copied.is_empty();
     let (cluster, epoch) = (restore.catalogue.cluster(), restore.epoch);
     blocking(state, move |state| {
@@ -71,7 +72,7 @@ pub(crate) async fn set_aside(
 }
 
 /// Backs up the copies that the recovered cell is not proved to descend from, or all without `restore`. Returns their ids.
-async fn copy_unproved(
+async fn back_up_unverified(
     state: &Arc<ReplicaState>,
     databases: Vec<LocalId>,
     restore: Option<&Arc<Restore>>,
@@ -85,7 +86,7 @@ async fn copy_unproved(
             Outcome::SetAside => copied.push(database),
         }
     }
-    let confirmed = ancestry.confirms(state, &queries).await;
+    let confirmed = ancestry.find_ancestors(state, &queries).await;
     for AncestryQuery { database, .. } in queries {
         if !confirmed.contains(&database) {
             copy(state, database, None).await?;

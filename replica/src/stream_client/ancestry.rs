@@ -13,12 +13,12 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::error::{ConnectionError, within};
-use crate::config::CONNECT_WAIT;
+use crate::config::CONNECT_TIMEOUT;
 use crate::state::ReplicaState;
 use crate::upstream::Upstream;
 
 /// The timeout for the reply to one batch of queries.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends ancestry queries to one node.
 #[derive(Clone, Copy)]
@@ -29,7 +29,7 @@ pub(crate) struct AncestryClient<'a> {
 
 impl AncestryClient<'_> {
     /// Returns the databases whose states are in the cell's history. After an error, only those confirmed so far.
-    pub(crate) async fn confirms(
+    pub(crate) async fn find_ancestors(
         self,
         state: &ReplicaState,
         queries: &[AncestryQuery],
@@ -53,7 +53,7 @@ impl AncestryClient<'_> {
         confirmed: &mut HashSet<LocalId>,
     ) -> Result<(), ConnectionError> {
         let connecting = self.connector.connect(&self.upstream.address);
-        let io = within(CONNECT_WAIT, "connecting", connecting).await?;
+        let io = within(CONNECT_TIMEOUT, "connecting", connecting).await?;
         let io = io.map_err(ConnectionError::Connect)?;
         let url = format!("{}{}", self.upstream.stream_url, ancestry::PATH_SUFFIX);
         let mut request = url.into_client_request()?;
@@ -63,7 +63,7 @@ impl AncestryClient<'_> {
             .max_message_size(Some(ancestry::MESSAGE_BYTES_MAX))
             .max_frame_size(Some(ancestry::MESSAGE_BYTES_MAX));
         let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
-        let (mut socket, _) = within(CONNECT_WAIT, "the handshake", handshake).await??;
+        let (mut socket, _) = within(CONNECT_TIMEOUT, "the handshake", handshake).await??;
         for queries in queries.chunks(ancestry::QUERIES_MAX) {
             let round = async {
                 let message = Message::Binary(ancestry::encode_queries(queries).into());
@@ -75,7 +75,7 @@ impl AncestryClient<'_> {
                 }
                 Ok::<_, ConnectionError>(None)
             };
-            let answers = within(ANSWER_WAIT, "the lookup", round).await??;
+            let answers = within(REPLY_TIMEOUT, "the lookup", round).await??;
             let Some(answers) = answers.filter(|all| all.len() == queries.len()) else {
                 let problem = "it did not answer every question".to_owned();
                 return Err(ConnectionError::Protocol(problem));

@@ -1,7 +1,7 @@
 //! Counts a connection's bytes, to distinguish a slow link from a dead one.
 //!
-//! A transaction is one message and may be large; on a slow link it takes longer than any sensible bound
-//! on silence, and heartbeats queue behind it. So silence is counted in bytes, not in messages.
+//! One large message can take very long on a slow link, and heartbeats queue behind it. So the idle timeout fires only if no byte is
+//! transferred, not if no message completes.
 
 use std::future::Future;
 use std::pin::pin;

@@ -1,11 +1,12 @@
 //! Decides whether a source may be followed, before any of its data is accepted.
 //!
-//! The source must be of this replica's cluster, of no older term than was seen, and have what this replica has. Usually its
-//! [`Introduction`] settles that. Otherwise the replica [looks at its catalogue](super::source_catalogue) first:
+//! The source must belong to this replica's cluster, have a term at least as new as any seen, and have all of this replica's
+//! transactions. Usually its [`Introduction`] settles that. Otherwise the replica [looks at its catalogue](super::source_catalogue)
+//! first:
 //!
-//! - the source is of a version that does not introduce itself, or cannot tell whether it has this replica's catalogue;
+//! - the source is too old to send that header, or cannot check this replica's catalogue position;
 //! - this replica has databases and cannot tell which cluster they are of;
-//! - a source lacked a state of a database, and none has shown since that it has that state;
+//! - an earlier source lacked the local state of a database, and no source with that state has been found since;
 //! - the cluster was restored. Then the source may lack anything, and the replica [sets that aside](super::after_restore).
 
 use std::collections::HashSet;
@@ -79,7 +80,7 @@ pub(super) async fn check_source(
     }
     if let (Some(ours), Some(position)) = (ours, position)
         && lineage != Lineage::Contains
-        && went_back(&ours, position, &theirs)
+        && was_rolled_back(&ours, position, &theirs)
     {
         return Err(lacks(LocalId::CATALOGUE));
     }
@@ -120,7 +121,7 @@ fn is_restored(state: &ReplicaState, stream: &CellStream, epoch: Epoch) -> bool 
 }
 
 /// Whether the source's catalogue is older than ours at `position`, or lacks a database that it has not deleted.
-fn went_back(ours: &Catalogue, position: Position, theirs: &SourceCatalogue) -> bool {
+fn was_rolled_back(ours: &Catalogue, position: Position, theirs: &SourceCatalogue) -> bool {
     if theirs.position.epoch > position.epoch || theirs.position == position {
         return false;
     }

@@ -25,7 +25,7 @@ pub(crate) struct Decoder {
 
 impl Decoder {
     /// Decompresses a `Packed` message, and returns any other message unchanged.
-    pub(crate) async fn unpacked(
+    pub(crate) async fn decompress(
         &mut self,
         message: SourceMessage,
         threads: &dyn Threads,

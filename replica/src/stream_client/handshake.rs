@@ -23,7 +23,7 @@ use super::decoder::Decoder;
 use super::error::{ConnectionError, within};
 use super::{Socket, check_term, receive};
 use crate::cell_stream::CellStream;
-use crate::config::CONNECT_WAIT;
+use crate::config::CONNECT_TIMEOUT;
 use crate::copy::set_aside::Restore;
 use crate::sources::Source;
 use crate::state::ReplicaState;
@@ -62,7 +62,7 @@ pub(super) async fn open_stream(
     source: Source,
 ) -> Result<OpenStream, ConnectionError> {
     let connecting = connector.connect(&source.upstream.address);
-    let io = within(CONNECT_WAIT, "connecting", connecting).await?;
+    let io = within(CONNECT_TIMEOUT, "connecting", connecting).await?;
     let (io, read, written) = counted(io.map_err(ConnectionError::Connect)?);
 
     let mut request = source.upstream.stream_url.as_str().into_client_request()?;
@@ -90,7 +90,7 @@ pub(super) async fn open_stream(
         .max_message_size(message_bytes_max)
         .max_frame_size(message_bytes_max);
     let handshake = tokio_tungstenite::client_async_with_config(request, io, Some(limits));
-    let (mut socket, answer) = within(CONNECT_WAIT, "the handshake", handshake).await??;
+    let (mut socket, answer) = within(CONNECT_TIMEOUT, "the handshake", handshake).await??;
 
     let features = answer.headers().get(headers::STREAM);
     let features = features.and_then(|features| features.to_str().ok());
@@ -114,7 +114,7 @@ pub(super) async fn open_stream(
     if let Some(introduction) = introduction {
         check_term(state, stream, introduction.term)?;
     }
-    let first = within(CONNECT_WAIT, "the welcome", receive(&mut socket)).await??;
+    let first = within(CONNECT_TIMEOUT, "the welcome", receive(&mut socket)).await??;
     let SourceMessage::Welcome {
         node,
         term,

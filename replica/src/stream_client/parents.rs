@@ -1,8 +1,8 @@
 //! How a child replica chooses its source.
 //!
-//! 1. A new child first gets its cluster and cell from its upstream, because a parent serves any cell. That leader records the child,
-//!    so the parent's own stream need not wait for that.
-//! 2. It tries its parents in their order. The next one is tried too after a moment, and the first that accepts is followed.
+//! 1. A new child first gets its cluster and cell from the upstream leader, because a parent may serve several cells. This also
+//!    registers the child, so the registration does not stall the parent's stream later.
+//! 2. It tries its parents in their order. The attempts are staggered and overlap, and the first that accepts is followed.
 //! 3. Once each has failed, it also searches for the leader.
 //! 4. While it follows anything but its first parent, it keeps trying the earlier ones.
 //! 5. It leaves a parent that answers no probes.
@@ -29,8 +29,8 @@ const HEAD_START: Duration = Duration::from_millis(200);
 /// The first and the longest pause between two tries of one parent.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 /// The timeout for a parent's next reply to a freshness probe.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// A parent that sends this much within `ANSWER_WAIT` does not time out: its reply is queued behind data on a slow link.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A parent that sends this much within `REPLY_TIMEOUT` does not time out: its reply is queued behind data on a slow link.
 const BUSY_BYTES: u64 = 16 << 10;
 
 impl StreamClient {
@@ -56,18 +56,18 @@ impl StreamClient {
         let failed = Semaphore::new(0);
         let leader = async {
             let all = u32::try_from(parents.len()).unwrap_or(u32::MAX);
-            drop(timeout(ANSWER_WAIT, failed.acquire_many(all)).await);
+            drop(timeout(REPLY_TIMEOUT, failed.acquire_many(all)).await);
             self.search(Duration::ZERO, None, backoff).await
         };
         tokio::select! {
             biased;
-            parent = self.first_of(parents, &failed) => parent,
+            parent = self.connect_to_any(parents, &failed) => parent,
             leader = leader => leader,
         }
     }
 
     /// Resolves when a parent that is preferred over `current` accepts this replica.
-    pub(super) async fn better_parent(&self, current: &Source) -> OpenStream {
+    pub(super) async fn find_better_parent(&self, current: &Source) -> OpenStream {
         let parents = &self.state.resources.parents;
         let rank = parents
             .iter()
@@ -77,11 +77,11 @@ impl StreamClient {
             return pending().await;
         }
         sleep(PAUSES.0).await;
-        self.first_of(better, &Semaphore::new(0)).await
+        self.connect_to_any(better, &Semaphore::new(0)).await
     }
 
     /// Tries these parents until one accepts. Each adds a permit to `failed` at its first failure.
-    async fn first_of(&self, parents: &[Source], failed: &Semaphore) -> OpenStream {
+    async fn connect_to_any(&self, parents: &[Source], failed: &Semaphore) -> OpenStream {
         let mut tries = Vec::new();
         for (rank, parent) in (0..).zip(parents) {
             tries.push(Box::pin(self.keep_trying(
@@ -125,16 +125,16 @@ impl StreamClient {
     }
 
     /// Resolves when the parent has answered no probe for too long.
-    pub(super) async fn unanswered(&self, read: ByteCounter) -> ConnectionError {
+    pub(super) async fn wait_for_probe_timeout(&self, read: ByteCounter) -> ConnectionError {
         let mut answers = self.stream.probes.answers();
         loop {
             let before = read.total();
-            if timeout(ANSWER_WAIT, answers.changed()).await.is_err()
+            if timeout(REPLY_TIMEOUT, answers.changed()).await.is_err()
                 && read.total() - before < BUSY_BYTES
             {
                 return ConnectionError::Slow {
                     doing: "the parent's answer to a probe",
-                    wait: ANSWER_WAIT,
+                    wait: REPLY_TIMEOUT,
                 };
             }
         }

@@ -1,7 +1,7 @@
-//! Searches for the leader, at several nodes at a time.
+//! Searches for the leader by connecting to several nodes in parallel.
 //!
-//! A node that hangs accepts connections but never responds, at any of its addresses. So the client tries the next node too after a
-//! moment, and follows the first that accepts it. A distant node, which needs three round trips for that, is not given up meanwhile.
+//! A hung node accepts connections but never responds. So the client starts the next attempt after a short delay, and follows the
+//! first node that accepts it. Earlier attempts keep running, because a distant node needs three round trips to accept.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use super::StreamClient;
 use super::error::ConnectionError;
 use super::handshake::{OpenStream, open_stream};
-use crate::config::SUCCESSOR_WAIT;
+use crate::config::FAILOVER_TIMEOUT;
 use crate::sources::Source;
 
 /// The delay before the next node is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(400);
 /// Most nodes that are tried at a time.
-const TRIED_MAX: usize = 8;
+const PARALLEL_ATTEMPTS_MAX: usize = 8;
 /// The longest pause while there are several nodes to try, because one of them may win an election at any time.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// The longest pause while a new leader is expected.
@@ -30,7 +30,7 @@ const SUCCESSOR_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How often a search logs the same failure of the same node.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 /// For this long a search does not log "not the leader" errors, which are normal during an election.
-const ELECTION_WAIT: Duration = Duration::from_secs(3);
+const NOT_LEADER_WARN_DELAY: Duration = Duration::from_secs(3);
 
 impl StreamClient {
     /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`.
@@ -53,7 +53,7 @@ impl StreamClient {
         loop {
             tokio::select! {
                 () = &mut due => {
-                    if busy.len() < TRIED_MAX
+                    if busy.len() < PARALLEL_ATTEMPTS_MAX
                         && let Some(source) = stream.sources.next(named.take(), &busy)
                     {
                         busy.push(source.upstream.clone());
@@ -74,7 +74,7 @@ impl StreamClient {
                     pause = self.record_failure(&source.url, &error, backoff);
                     warned.retain(|_, at| at.elapsed() < WARN_EVERY);
                     let failure = (source.url.clone(), with_causes(&error));
-                    if !error.is_from_node_that_does_not_lead() || began.elapsed() > ELECTION_WAIT {
+                    if !error.is_from_node_that_does_not_lead() || began.elapsed() > NOT_LEADER_WARN_DELAY {
                         warned.entry(failure).or_insert_with_key(|(upstream, reason)| {
                             tracing::warn!(upstream, reason, "cannot replicate");
                             Instant::now()
@@ -105,13 +105,13 @@ impl StreamClient {
         };
         let mut pause =
             tidemark_host::jitter(backoff.pause().min(pause_max), &*self.environment.random);
-        if several && stream.disconnected_for() < SUCCESSOR_WAIT {
+        if several && stream.disconnected_for() < FAILOVER_TIMEOUT {
             pause = pause.min(SUCCESSOR_PAUSE_MAX);
         }
         if let ConnectionError::Lacks { database } = error
             && *database != LocalId::CATALOGUE
         {
-            stream.dispute(Some(*database));
+            stream.set_disputed(Some(*database));
         }
         if error.has_no_leader() {
             stream.sources.forget_refusal(upstream);

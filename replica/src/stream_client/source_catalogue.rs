@@ -1,6 +1,6 @@
 //! Fetches a source's catalogue into a scratch folder and reads it, without touching any copy.
 //!
-//! It uses only messages of the stream's first version, on the connection that is then followed.
+//! The fetch uses only messages that every release supports. The same connection is then used for replication.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::state::ReplicaState;
 /// The scratch folder in the data directory. It is emptied at every start.
 pub(crate) const SCRATCH: &str = "probe";
 /// The timeout for fetching the catalogue, and again for reading it.
-const FETCH_WAIT: Duration = Duration::from_secs(120);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pages of the largest catalogue that is fetched, 256 MiB: they are held in memory.
 const PAGES_MAX: u32 = 1 << 16;
 const CATALOGUE: LocalId = LocalId::CATALOGUE;
@@ -55,7 +55,7 @@ pub(super) async fn fetch_catalogue(
     static FETCHES: AtomicU64 = AtomicU64::new(0);
 
     let fetching = fetch(state, socket, decoder, disputed);
-    let fetched = within(FETCH_WAIT, "fetching the catalogue", fetching).await??;
+    let fetched = within(FETCH_TIMEOUT, "fetching the catalogue", fetching).await??;
     let number = FETCHES.fetch_add(1, Ordering::Relaxed).to_string();
     let directory: DiskPath = state.config.directory.join(SCRATCH).join(number);
     let options = state.resources.options.clone();
@@ -82,10 +82,13 @@ async fn fetch(
     }
     let (mut begun, mut all, mut count, mut continues) = (None, Vec::new(), 0, true);
     let (position, page_count) = loop {
-        let wait = FETCH_WAIT / 8;
+        let wait = FETCH_TIMEOUT / 8;
         let doing = "the next message";
         let message = within(wait, doing, receive(socket)).await??;
-        match decoder.unpacked(message, &*state.resources.threads).await? {
+        match decoder
+            .decompress(message, &*state.resources.threads)
+            .await?
+        {
             SourceMessage::NeedHashes { database } if database == CATALOGUE => {
                 let none = ReplicaMessage::Hashes {
                     database,
@@ -167,7 +170,7 @@ fn read(
     file.install()?;
     let Opened { database, owner } = Database::open(directory, CATALOGUE, options)?;
     let with = |mut reader: CatalogueReader| -> Result<_, AnyError> {
-        let control = Control::until(Instant::now() + FETCH_WAIT);
+        let control = Control::until(Instant::now() + FETCH_TIMEOUT);
         database.read(&reader.statements(), &control, &mut reader)?;
         Ok(reader.finish()?)
     };

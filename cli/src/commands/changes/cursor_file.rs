@@ -1,7 +1,7 @@
-//! The file that keeps a consumer's cursor. Inside a net change, ` until BOOKMARK` follows it.
+//! The cursor file, which stores where `tidemark changes` resumes. In an unfinished `--net` range, it is `CURSOR until BOOKMARK`.
 //!
-//! If the consumer follows only some tables, `<name>.tables` has them. If it posts, `<name>.size` has the size limit of the last
-//! post. They are separate so that the cursor file's content stays valid for `--since`.
+//! Two optional files accompany it: `<name>.tables` lists the selected tables, and `<name>.size` has the size limit of the last
+//! webhook post. They are separate so that the cursor file's content can be passed to `--since`.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -17,7 +17,7 @@ use tidemark_protocol::changes::Tables;
 /// The size limit of a cursor file. A larger file must have been named by mistake.
 const BYTES_MAX: u64 = 4096;
 
-/// A cursor, and the end of the net change that it is in.
+/// A cursor and, if it is inside a `--net` range, the bookmark at which that range ends.
 type SavedCursor = (Cursor, Option<Bookmark>);
 
 #[derive(Debug)]
@@ -30,14 +30,14 @@ pub(super) struct CursorFile {
     /// The tables that the cursor has followed. `None` means all.
     tables: Option<Tables>,
     /// The value that `tables` gets once the snapshot of the added tables is complete.
-    expected: Option<PendingTables>,
+    pending_tables: Option<PendingTables>,
     post_size: Option<u64>,
     /// The lock is on `<name>.lock`, because each save replaces the file itself.
     _lock: File,
 }
 
 impl CursorFile {
-    /// Locks and reads the file. A missing or empty one has no cursor. Any other content is an error, and is never overwritten.
+    /// Locks and reads the cursor file, which may be missing or empty. Fails if it holds anything but a cursor.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         Self::lock_and_read(path).with_context(|| format!("cursor file '{}'", path.display()))
     }
@@ -59,8 +59,8 @@ impl CursorFile {
             // Read again: the previous holder of the lock may have saved meanwhile.
             saved: read(&path)?,
             tables: read_tables(&tables_path(&path))?,
-            expected: None,
-            post_size: read_size(&size_path(&path))?,
+            pending_tables: None,
+            post_size: read_post_size(&post_size_file(&path))?,
             path,
             _lock: lock,
         })
@@ -80,7 +80,7 @@ impl CursorFile {
 
     /// Whether saving this cursor would change nothing.
     pub(super) fn has_saved(&self, cursor: Cursor, net_end: Option<Bookmark>) -> bool {
-        self.saved == Some((cursor, net_end)) && self.expected.is_none()
+        self.saved == Some((cursor, net_end)) && self.pending_tables.is_none()
     }
 
     pub(super) fn post_size(&self) -> Option<u64> {
@@ -89,7 +89,7 @@ impl CursorFile {
 
     pub(super) fn save_post_size(&mut self, bytes: u64) -> anyhow::Result<()> {
         if self.post_size != Some(bytes) {
-            let path = size_path(&self.path);
+            let path = post_size_file(&self.path);
             DiskPath::system(&path)
                 .replace(format!("{bytes}\n").as_bytes())
                 .with_context(|| format!("save the size of a post in '{}'", path.display()))?;
@@ -98,9 +98,9 @@ impl CursorFile {
         Ok(())
     }
 
-    /// Saves these tables after the next cursor that is not inside a snapshot.
-    pub(super) fn expect_tables(&mut self, tables: Option<Tables>) {
-        self.expected = Some(PendingTables(tables));
+    /// Schedules `tables` to be saved when the current snapshot has been delivered completely.
+    pub(super) fn set_pending_tables(&mut self, tables: Option<Tables>) {
+        self.pending_tables = Some(PendingTables(tables));
     }
 
     pub(super) fn save_tables(&mut self, tables: Option<Tables>) -> anyhow::Result<()> {
@@ -126,18 +126,18 @@ impl CursorFile {
             .replace(format!("{cursor}{end}\n").as_bytes())
             .with_context(|| format!("save the cursor {cursor} in '{}'", self.path.display()))?;
         self.saved = Some((cursor, net_end));
-        match self.expected.take_if(|_| cursor.inside.is_none()) {
+        match self.pending_tables.take_if(|_| cursor.inside.is_none()) {
             Some(PendingTables(tables)) => self.save_tables(tables),
             None => Ok(()),
         }
     }
 }
 
-fn size_path(cursor_path: &Path) -> PathBuf {
+fn post_size_file(cursor_path: &Path) -> PathBuf {
     cursor_path.with_added_extension("size")
 }
 
-fn read_size(path: &Path) -> anyhow::Result<Option<u64>> {
+fn read_post_size(path: &Path) -> anyhow::Result<Option<u64>> {
     read_sidecar(path).with_context(|| {
         let path = path.display();
         format!("'{path}' must have the size of the last post in bytes: correct or delete it")

@@ -51,7 +51,7 @@ pub(super) fn sync() -> io::Result<()> {
 
 /// Waits until the reader closes the output pipe. If the OS does not report that, the next write fails instead.
 pub(super) async fn closed() -> io::Error {
-    // Unchecked, because the check would make the pipe non-blocking. Nothing is written through this handle.
+    // `from_file` would make standard output non-blocking. This handle is only polled, never written to.
     if let Ok(out) = standard_output().and_then(pipe::Sender::from_file_unchecked)
         && out.ready(Interest::ERROR).await.is_ok()
     {

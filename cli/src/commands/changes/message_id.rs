@@ -13,10 +13,10 @@ use super::source::Range;
 /// How many bytes of the content hash go into an id.
 const HASH_BYTES: usize = 18;
 
-/// Returns the id of the message that follows `range.since`. It has no dot, which separates the fields of a signature.
+/// Returns the webhook id of `event`. An id has no dot, because dots separate the fields of the signed text.
 ///
-/// A bookmark names its database and one transaction. So it is the id of that whole transaction in Tidemark's format. Any other
-/// message adds a hash of its content. The hash omits timestamps, which may differ in a retry.
+/// For one complete, unfiltered transaction in Tidemark's format, the id is its bookmark, which is unique. Other messages can share a
+/// bookmark, so a hash of their content is appended. The hash omits timestamps, which may differ in a retry.
 pub(super) fn message_id(
     event: &ChangeSet<RawChange>,
     range: &Range,

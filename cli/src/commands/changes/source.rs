@@ -15,7 +15,7 @@ use crate::output::named;
 use crate::terminal::note;
 
 /// The timeout of the first connection. Later reconnects have no timeout.
-const CONNECT_WAIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const TABLE_NAMES: &str = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table'";
 
 pub(super) struct Source<'a> {
@@ -36,7 +36,7 @@ pub(super) struct Range {
 
 impl<'a> Source<'a> {
     pub(super) async fn connect(args: &'a Args) -> anyhow::Result<Self> {
-        let client = args.target.client(CONNECT_WAIT)?;
+        let client = args.target.client(CONNECT_TIMEOUT)?;
         let name = match args.target.database() {
             Some(name) => name.to_owned(),
             None => match &client.list_databases().await.context("list databases")?[..] {
@@ -107,7 +107,7 @@ impl<'a> Source<'a> {
         if let Some(bytes) = part_bytes {
             changes = changes.part_bytes(bytes);
         }
-        // The end of a net change is in the cursor file, but not in a cursor that was given by hand.
+        // Resuming a `--net` range needs its end. The cursor file stores that, but a cursor passed to `--since` does not.
         let lacks_end = range.net
             && range.since == self.args.since
             && matches!(range.since, Since::Cursor(cursor) if cursor.inside.is_some());
@@ -121,8 +121,12 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Returns the cursor from which a later run gets this message of the range again.
-    pub(super) fn before(&self, event: &ChangeSet<RawChange>, range: &Range) -> Option<Cursor> {
+    /// Returns the cursor just before `event`. A run that resumes from it receives `event` again.
+    pub(super) fn cursor_before(
+        &self,
+        event: &ChangeSet<RawChange>,
+        range: &Range,
+    ) -> Option<Cursor> {
         match range.since {
             Since::Cursor(cursor) => Some(cursor),
             // Not needed for a snapshot of added tables, whose state the saved cursor names already.

@@ -1,7 +1,6 @@
-//! Posts messages one at a time, with the headers of Standard Webhooks.
+//! Posts change messages to a webhook one at a time, with the headers of the Standard Webhooks specification.
 //!
-//! A message is never skipped: it is posted until the receiver accepts it, or says that it is too large. Errors leave out the
-//! URL, which may hold a secret.
+//! A failed post is retried, never skipped. Error messages omit the URL, which may contain a secret.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::terminal::note;
 
 const SECRET_VARIABLE: &str = "TIDEMARK_WEBHOOK_SECRET";
 const KEY_BYTES_MIN: usize = 24;
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
@@ -44,7 +43,7 @@ pub(super) enum PostOutcome {
 impl Webhook {
     pub(super) fn new(url: Url, secret_file: Option<&Path>) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
-            .timeout(ANSWER_WAIT)
+            .timeout(RESPONSE_TIMEOUT)
             // A redirect may turn the post into a GET, whose success would lose the message.
             .redirect(Policy::none())
             .user_agent(concat!("tidemark/", env!("CARGO_PKG_VERSION")));
@@ -57,9 +56,9 @@ impl Webhook {
         let keys = match (secret_file, std::env::var_os(SECRET_VARIABLE)) {
             (Some(path), _) => {
                 let name = || format!("--secret-file '{}'", path.display());
-                keys(&std::fs::read(path).with_context(name)?).with_context(name)?
+                parse_keys(&std::fs::read(path).with_context(name)?).with_context(name)?
             }
-            (None, Some(text)) => keys(text.as_encoded_bytes()).context(SECRET_VARIABLE)?,
+            (None, Some(text)) => parse_keys(text.as_encoded_bytes()).context(SECRET_VARIABLE)?,
             (None, None) => {
                 note!("warning: posts are not signed: use --secret-file or {SECRET_VARIABLE}");
                 Vec::new()
@@ -108,7 +107,7 @@ impl Webhook {
 }
 
 /// Reads one secret a line. Empty lines and comments are skipped.
-fn keys(bytes: &[u8]) -> anyhow::Result<Vec<hmac::Key>> {
+fn parse_keys(bytes: &[u8]) -> anyhow::Result<Vec<hmac::Key>> {
     let text = tidemark_host::credential_text(bytes);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut keys = Vec::new();
@@ -153,14 +152,19 @@ mod tests {
         let expected = "v1,dVO1kQsjP3U6fo1+VbeBdBsLzO3qk/wXCe5y0/JILI8=";
         let secret = STANDARD.encode("twenty-four bytes of key");
         let file = format!("\u{feff}# new\rwhsec_{secret}\r\n\r\n{secret}");
-        let signatures = sign(&keys(file.as_bytes()).unwrap(), "id", 1_700_000_000, b"{}");
+        let signatures = sign(
+            &parse_keys(file.as_bytes()).unwrap(),
+            "id",
+            1_700_000_000,
+            b"{}",
+        );
         assert_eq!(signatures, format!("{expected} {expected}"));
     }
 
     #[test]
     fn bad_secret_is_refused_and_not_shown() {
         for text in ["", "whsec_hush", "hush, this is a long text and no base64"] {
-            let error = keys(text.as_bytes()).unwrap_err().to_string();
+            let error = parse_keys(text.as_bytes()).unwrap_err().to_string();
             assert!(!error.contains("hush"), "{error}");
         }
     }

@@ -11,8 +11,8 @@ use rcgen::{
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-/// How long the authority is valid. It is harder to replace than the certificates that it signs.
-pub(super) const VALID_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);
+/// How long the CA certificate is valid. The period is long, because replacing the CA is hard.
+pub(super) const VALIDITY_MAX: Duration = Duration::from_secs(20 * 365 * 86_400);
 /// Certificates are valid from this long before their creation, because clocks differ.
 const BACKDATE: Duration = Duration::from_secs(86_400);
 /// How many bytes of the key's digest go into the authority's name.
@@ -44,7 +44,7 @@ impl Authority {
     /// Returns the authority's certificate in PEM.
     pub(super) fn certificate(&self) -> Result<String, rcgen::Error> {
         let key = self.0.key();
-        Ok(valid_for(params(key), VALID_MAX).self_signed(key)?.pem())
+        Ok(valid_for(params(key), VALIDITY_MAX).self_signed(key)?.pem())
     }
 
     /// Returns a new certificate and its key in PEM. The first of `hosts` is the node's own name. The node presents the

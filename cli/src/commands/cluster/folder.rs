@@ -118,8 +118,8 @@ impl Node {
 pub(super) struct ExistingNode {
     pub(super) folder: PathBuf,
     pub(super) site: Site,
-    /// A label for a voter's cell; `None` for a replica. A cell after the first gets its number only when it starts, so its first
-    /// voter's id is used instead.
+    /// The `cell` label for Prometheus; `None` for a replica. Cells other than the first have no number until they start, so they are
+    /// labelled with their first voter's id.
     pub(super) cell: Option<String>,
 }
 
@@ -141,7 +141,7 @@ impl Folder {
             );
         }
         let parent = path.parent().filter(|parent| *parent != Path::new(""));
-        let staging = staging(parent.unwrap_or(Path::new(".")))?;
+        let staging = create_temp_dir(parent.unwrap_or(Path::new(".")))?;
         let mut folder = Self {
             path: staging.path().to_owned(),
             authority: Authority::generate()?,
@@ -209,23 +209,23 @@ impl Folder {
             (AUTHORITIES, self.authority.certificate()?),
             (TOKEN_KEY, tokens.private_pem()),
             (TOKEN_KEYS, tokens.public_pem()),
-            (CLUSTER_SECRET, secret()),
-            (REPLICA_SECRET, secret()),
+            (CLUSTER_SECRET, new_secret()),
+            (REPLICA_SECRET, new_secret()),
             (ADMINISTRATOR, tokens.sign(&administrator) + "\n"),
         ] {
             private_file::create(&self.path.join(name), &content)?;
         }
         if let Some(url) = &self.backup {
             private_file::create(&self.path.join(BACKUP), &format!("{url}\n"))?;
-            private_file::create(&self.path.join(BACKUP_KEY), &secret())?;
+            private_file::create(&self.path.join(BACKUP_KEY), &new_secret())?;
         }
         Ok(())
     }
 
-    /// Makes the folder of one more node: whole, or not at all.
+    /// Atomically creates the folder of a new node.
     pub(super) fn add(&self, site: &Site, node: &Node, valid: Duration) -> anyhow::Result<()> {
         let nodes = self.path.join(NODES);
-        let staging = staging(&nodes)?;
+        let staging = create_temp_dir(&nodes)?;
         let is_replica = matches!(node.peers, Peers::Upstream { .. });
         let backup = self.backup.as_deref().filter(|_| !is_replica);
         // A cluster that an earlier version created has no replica secret.
@@ -248,7 +248,7 @@ impl Folder {
             private_file::create(&staging.path().join(name), &content)?;
         }
         if self.path.join(ENCRYPT).try_exists()? {
-            private_file::create(&staging.path().join(DATA_KEY), &secret())?;
+            private_file::create(&staging.path().join(DATA_KEY), &new_secret())?;
         }
         let certificate = self.certificate(site, valid)?;
         private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
@@ -329,7 +329,7 @@ impl ExistingNode {
 }
 
 /// Returns a line of 64 random hexadecimal digits.
-fn secret() -> String {
+fn new_secret() -> String {
     token::random_hex() + &token::random_hex() + "\n"
 }
 
@@ -352,7 +352,7 @@ fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
 }
 
 /// Creates a temporary folder, which [`rename_into_place`] renames once it is complete.
-fn staging(parent: &Path) -> anyhow::Result<TempDir> {
+fn create_temp_dir(parent: &Path) -> anyhow::Result<TempDir> {
     let folder = tempfile::Builder::new()
         .prefix(".tidemark-")
         .tempdir_in(parent);

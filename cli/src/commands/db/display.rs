@@ -6,7 +6,7 @@ use tidemark_client::{
 };
 
 use crate::moment::{local, short};
-use crate::output::{blank_table, counted, fitted};
+use crate::output::{blank_table, counted, render_table};
 use crate::terminal::escape;
 
 pub(super) const NO_DATABASE: &str =
@@ -31,7 +31,7 @@ pub(super) fn list_text(databases: &[DatabaseInfo], deleted: bool) -> String {
         let row = [escape(&database.name), escape(&database.uuid), local(time)];
         table.add_row(row.into_iter().chain(place(database)));
     }
-    fitted(table).to_string()
+    render_table(table).to_string()
 }
 
 /// Names the region and the cell of a database, in a cluster of several cells.
@@ -99,7 +99,7 @@ pub(crate) fn history_text(entries: &[HistoryEntry], schema_only: bool) -> Strin
             table.add_row(["", "(others are not kept)", "", ""]);
         }
     }
-    fitted(table).to_string()
+    render_table(table).to_string()
 }
 
 fn summary(entry: &HistoryEntry) -> String {
@@ -152,5 +152,5 @@ pub(crate) fn preview_text(differences: &[Difference]) -> String {
         let names = [&difference.kind, &difference.name, definition].map(escape);
         table.add_row(names.into_iter().chain(rows));
     }
-    fitted(table).to_string()
+    render_table(table).to_string()
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use tidemark_client::Value;
 
 use super::{Databases, OptionalDatabase, find_database};
-use crate::progress::during;
+use crate::progress::with_spinner;
 
 const PRAGMA: &str = "PRAGMA double_quoted_strings";
 
@@ -29,7 +29,7 @@ impl Databases {
             false => PRAGMA.to_owned(),
         };
         let batch = self.client.database(&info.uuid).exec(sql).linearizable();
-        let answers = during("asking the leader", batch.into_future()).await?;
+        let answers = with_spinner("asking the leader", batch.into_future()).await?;
         let row = answers
             .results
             .last()

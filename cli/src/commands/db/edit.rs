@@ -7,7 +7,7 @@ use tidemark_protocol::node::SizeLimit;
 use tidemark_server::config::Size;
 
 use super::{Databases, OptionalDatabase, find_database};
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::note;
 
 #[derive(clap::Args, Debug)]
@@ -36,7 +36,7 @@ impl Databases {
         let found = find_database(&self.client, args.database.name()).await?;
         let (name, mut edited, mut lines) = (&found.name, found.clone(), Vec::new());
         if let Some(SizeLimit(limit)) = args.size_limit {
-            edited = during(
+            edited = with_spinner(
                 "asking the leader",
                 self.client.set_size_limit(&found.uuid, limit),
             )
@@ -44,7 +44,7 @@ impl Databases {
             lines.push(size_limit_text(&found, limit));
         }
         if let Some(access) = args.access {
-            edited = during(
+            edited = with_spinner(
                 "asking the leader",
                 self.client.set_access(&found.uuid, access),
             )

@@ -13,13 +13,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Databases;
 use crate::commands::every_node::{EveryNode, Node};
 use crate::output::{counted, first_few};
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::note;
 
 /// The timeout for each node, so that one that hangs does not block polling the others.
-const ANSWER_WAIT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval at which the nodes are polled.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -48,7 +48,7 @@ pub(super) struct Args {
 impl Databases {
     pub(super) async fn erase(&self, args: Args) -> anyhow::Result<()> {
         let mut erasure =
-            during("asking all cells", self.client.find_erasure(&args.database)).await?;
+            with_spinner("asking all cells", self.client.find_erasure(&args.database)).await?;
         let (name, uuid) = (
             erasure.database.name.clone(),
             erasure.database.uuid.to_string(),
@@ -60,7 +60,7 @@ impl Databases {
             }
         }
         if !args.status {
-            erasure = self.erase_found(&args, &erasure).await?;
+            erasure = self.confirm_and_erase(&args, &erasure).await?;
         }
         ensure!(
             erasure.is_erased,
@@ -69,7 +69,7 @@ impl Databases {
         let wait = args
             .wait
             .unwrap_or(Duration::from_secs(if args.status { 0 } else { 120 }));
-        let (asked, left) = during(
+        let (asked, left) = with_spinner(
             "waiting for nodes and backups",
             self.poll_until_erased(&erasure, all.nodes(), wait),
         )
@@ -117,7 +117,7 @@ impl Databases {
         Ok(())
     }
 
-    async fn erase_found(&self, args: &Args, found: &Erasure) -> anyhow::Result<Erasure> {
+    async fn confirm_and_erase(&self, args: &Args, found: &Erasure) -> anyhow::Result<Erasure> {
         let (name, uuid) = (&found.database.name, found.database.uuid.to_string());
         let names = first_few(&Vec::from_iter(found.branches.iter().map(|it| &it.name)));
         let branches = match (args.with_branches, args.keep_branches) {
@@ -137,12 +137,12 @@ impl Databases {
             ))
             .await?;
         }
-        let erased = during("erasing", self.client.erase_database(&uuid, branches)).await;
+        let erased = with_spinner("erasing", self.client.erase_database(&uuid, branches)).await;
         Ok(erased.inspect_err(|_| note!("to try again, name the database by its UUID, {uuid}"))?)
     }
 
-    /// Polls all nodes until none has data of the erased database, or `wait` is over. Returns the node count and what is left. A node
-    /// in `known`, or seen in any round, is polled until it reports that nothing is left.
+    /// Polls the nodes until none has data of the erased database, or `wait` is over. Returns the node count and the data left. A
+    /// node that drops out of the cluster map meanwhile is still polled until it reports no data.
     async fn poll_until_erased(
         &self,
         erasure: &Erasure,
@@ -150,11 +150,11 @@ impl Databases {
         wait: Duration,
     ) -> anyhow::Result<(usize, Vec<String>)> {
         let began = Instant::now();
-        let mut open = known;
+        let mut pending = known;
         let mut asked = BTreeSet::new();
         loop {
             let all = EveryNode::find(&self.nodes).await?;
-            let (absent, caveats) = all.absent(true).await;
+            let (absent, caveats) = all.offline_replicas(true).await;
             let no_response = |node: &Node, mut text: String| {
                 if absent.iter().any(|it| it.id == node.id) {
                     let id = &node.id;
@@ -165,33 +165,36 @@ impl Databases {
             };
             let ask = async |node: &Node| {
                 let request = async |client: &NodeClient| client.remove_remains(erasure).await;
-                let places =
-                    match timeout(ANSWER_WAIT, all.ask(node, request, |it: &Remains| &it.node))
-                        .await
-                    {
-                        Ok(Ok(remains)) => remains.places,
-                        Ok(Err(error)) => {
-                            no_response(node, format!("It could not be asked: {error:#}"))
-                        }
-                        Err(_) => {
-                            no_response(node, format!("It did not answer within {ANSWER_WAIT:?}"))
-                        }
-                    };
+                let places = match timeout(
+                    RESPONSE_TIMEOUT,
+                    all.ask(node, request, |it: &Remains| &it.node),
+                )
+                .await
+                {
+                    Ok(Ok(remains)) => remains.places,
+                    Ok(Err(error)) => {
+                        no_response(node, format!("It could not be asked: {error:#}"))
+                    }
+                    Err(_) => no_response(
+                        node,
+                        format!("It did not answer within {RESPONSE_TIMEOUT:?}"),
+                    ),
+                };
                 Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
             };
             let mut nodes = [all.nodes(), absent.clone()].concat();
-            open.retain(|known| nodes.iter().all(|node| node.id != known.id));
-            nodes.append(&mut open);
+            pending.retain(|known| nodes.iter().all(|node| node.id != known.id));
+            nodes.append(&mut pending);
             asked.extend(nodes.iter().map(|node| node.id.clone()));
             let places = join_all(nodes.iter().map(ask)).await;
             let answers = nodes.iter().zip(&places);
-            open.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
+            pending.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
             let mut left = places.concat();
             left.extend(caveats);
             if left.is_empty() || began.elapsed() >= wait {
                 return Ok((asked.len(), left));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

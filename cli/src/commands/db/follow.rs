@@ -1,10 +1,10 @@
-//! `tidemark db follow` moves databases to the region from which their writes come. It reads the collected usage.
+//! `tidemark db follow` moves each database to the region that sends most of its writes, based on `tidemark usage collect`.
 //!
-//! A database moves if both of these hold:
+//! A database moves if both conditions hold:
 //!
-//! - On each of its newest three days with at least 20 writes, the same other region sent 80 % of them, and all three came after its
-//!   last move. Counting whole days cancels out time-of-day patterns.
-//! - No move of it was attempted for seven days, by anyone. So whatever the load does, it moves at most once a week.
+//! - One remote region sent at least 80 % of the writes on each of the last three active days (days with 20 writes or more). All
+//!   three days must be after the database's last move. Whole days are used to cancel out time-of-day patterns.
+//! - No move of the database, manual or automatic, was attempted in the last seven days.
 
 use std::collections::HashMap;
 
@@ -23,12 +23,12 @@ use super::Databases;
 use crate::commands::every_node::EveryNode;
 use crate::commands::usage::DATABASE_DEFAULT;
 use crate::output::counted;
-use crate::progress::during;
+use crate::progress::with_spinner;
 
 const PAUSE_AFTER_MOVE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// Finds the region that has sent most writes on three days in a row. A day counts once every node's usage was collected after its
-/// end. Beside `max`, SQLite takes a bare column from the row that has the maximum.
+/// Finds, for each database, the region that sent at least 80 % of the writes on each of its last three active days. Only days fully
+/// collected from all nodes count. In `days`, SQLite takes `region` from the row that has `max(writes)`.
 const TOP_REGIONS: &str = "\
 WITH by_region AS (
   SELECT uuid, day, region, sum(writes) AS writes FROM usage
@@ -62,7 +62,7 @@ pub(super) struct Args {
 struct TopRegion {
     uuid: DatabaseId,
     region: String,
-    /// The oldest of the three days.
+    /// The oldest of the three days on which `region` sent most writes.
     first_day: String,
 }
 
@@ -80,7 +80,8 @@ struct Decision<'d> {
 impl Databases {
     pub(super) async fn follow(&self, args: Args) -> anyhow::Result<()> {
         let pattern = args.pattern.to_string();
-        let databases = during("listing", self.client.list_matching_databases(&pattern)).await?;
+        let databases =
+            with_spinner("listing", self.client.list_matching_databases(&pattern)).await?;
         ensure!(!databases.is_empty(), "no database matches '{pattern}'");
         let query = self
             .client
@@ -93,12 +94,12 @@ impl Databases {
                 args.usage
             )
         };
-        let top = during("reading the usage", query)
+        let top = with_spinner("reading the usage", query)
             .await
             .with_context(unread)?
             .rows;
         let top = HashMap::<_, _>::from_iter(top.iter().map(|it| (it.uuid, it)));
-        let map = during("listing the cells", EveryNode::find(&self.nodes))
+        let map = with_spinner("listing the cells", EveryNode::find(&self.nodes))
             .await?
             .map;
 
@@ -111,7 +112,7 @@ impl Databases {
                 continue;
             };
             let (outcome, reason) = match self
-                .follow_one(database, top, &map, begun >= args.limit, args.dry_run)
+                .move_if_allowed(database, top, &map, begun >= args.limit, args.dry_run)
                 .await
             {
                 Ok(None) if args.dry_run => ("would move", None),
@@ -151,7 +152,7 @@ impl Databases {
     }
 
     /// Begins the move of one database, or returns why it stays.
-    async fn follow_one(
+    async fn move_if_allowed(
         &self,
         database: &MatchedDatabase,
         top: &TopRegion,

@@ -8,7 +8,7 @@ use tidemark_client::{CellId, MoveState, MoveStatus, MoveTo};
 use tidemark_server::config::Period;
 
 use super::Databases;
-use crate::progress::{Progress, during};
+use crate::progress::{Progress, with_spinner};
 use crate::terminal;
 
 #[derive(clap::Args, Debug)]
@@ -38,7 +38,7 @@ impl Databases {
         let status = match args.cell.map(MoveTo::Cell).or(args.to.map(MoveTo::Region)) {
             Some(to) => self.begin_move(name, to, args.wait.0).await?,
             None if args.cancel => self.cancel_move(name).await?,
-            None => during("asking the leader", self.client.move_status(name)).await?,
+            None => with_spinner("asking the leader", self.client.move_status(name)).await?,
         };
         self.print(&status, status_text(name, &status))
     }
@@ -49,7 +49,7 @@ impl Databases {
         to: MoveTo,
         wait: Duration,
     ) -> anyhow::Result<MoveStatus> {
-        let begun = during("beginning the move", self.client.move_database(name, to)).await?;
+        let begun = with_spinner("beginning the move", self.client.move_database(name, to)).await?;
         if begun.state != MoveState::Refused {
             self.warn_without_backup(name, begun.to_cell).await;
         }
@@ -88,7 +88,7 @@ impl Databases {
     }
 
     async fn cancel_move(&self, name: &str) -> anyhow::Result<MoveStatus> {
-        let status = during("cancelling", self.client.cancel_move(name)).await?;
+        let status = with_spinner("cancelling", self.client.cancel_move(name)).await?;
         let text = status_text(name, &status);
         match status.state {
             MoveState::Refused => Ok(status),

@@ -6,7 +6,7 @@ use tidemark_client::{Moment, Past};
 
 use super::{Databases, find_database, preview_text};
 use crate::moment::{self, short};
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::note;
 
 #[derive(clap::Args, Debug)]
@@ -34,11 +34,12 @@ impl Databases {
         let info = find_database(client, Some(&args.database)).await?;
         let (name, uuid) = (&info.name, &info.uuid);
         // Resolve the moment to a bookmark once, because `5m ago` moves on while the user reads the preview.
-        let bookmark = during("finding the state", client.find_bookmark(uuid, args.to)).await?;
+        let bookmark =
+            with_spinner("finding the state", client.find_bookmark(uuid, args.to)).await?;
         let (past, state) = (Past::Bookmark(bookmark), short(bookmark));
         let mut document = json!({ "database": name, "to": bookmark });
         if !args.no_preview {
-            let compared = during("comparing", client.preview_restore(uuid, past)).await;
+            let compared = with_spinner("comparing", client.preview_restore(uuid, past)).await;
             let differences = compared.context("preview the restore")?;
             document["differences"] = json!(differences);
             if args.dry_run {
@@ -49,7 +50,7 @@ impl Databases {
         if !args.yes {
             self.confirm(&format!("Restore {name} to {state}")).await?;
         }
-        let restored = match during("restoring", client.restore_database(uuid, past)).await {
+        let restored = match with_spinner("restoring", client.restore_database(uuid, past)).await {
             Err(error) if error.may_have_happened() => {
                 anyhow::bail!("{error}: `tidemark db history {name}` shows whether it was restored")
             }

@@ -10,14 +10,14 @@ use tidemark_protocol::NodeId;
 use tidemark_server::config::{Config, Voter};
 
 use super::sample::{self, SAMPLE};
-use super::{READY_DEADLINE, Site, program};
-use crate::progress::during;
+use super::{READY_TIMEOUT, Site, program};
+use crate::progress::with_spinner;
 
 /// The database that the demonstration writes to and moves.
 const VISITS: &str = "visits";
 const SCHEMA: &str =
     "CREATE TABLE IF NOT EXISTS visits (id INTEGER PRIMARY KEY, region TEXT NOT NULL)";
-/// The median of this many writes is shown. The first may have to find the database and to connect.
+/// How many writes are timed. The median is shown, because the first write may include a lookup and a connect.
 const WRITES: usize = 5;
 
 /// Makes the voter at `site` reach all others through relays. The first site is the home cell.
@@ -29,7 +29,7 @@ pub(super) async fn connect(
 ) -> anyhow::Result<()> {
     config.node_id = Some(node_id(site));
     for other in sites.iter().filter(|other| other.region != site.region) {
-        let (node, url) = (node_id(other), site.relay_to(other, relays).await?);
+        let (node, url) = (node_id(other), site.start_relay_to(other, relays).await?);
         if other.region == sites[0].region {
             config.home = Some(url.clone());
         }
@@ -38,7 +38,7 @@ pub(super) async fn connect(
     Ok(())
 }
 
-/// Derives a voter's id, which its peers need before it starts. Only the region counts, so `--wan` may change between runs.
+/// Derives a voter's node id from its region, so that the id is known in advance and is stable across runs.
 fn node_id(site: &Site) -> NodeId {
     let name = site.region.as_str().bytes();
     NodeId(name.fold(0, |id: u64, byte| {
@@ -54,7 +54,7 @@ pub(super) async fn demonstrate(sites: &[Site], data: &Path) -> anyhow::Result<(
     println!("tidemark dev has a cell in each region:\n");
     for site in sites {
         let (region, address) = (&site.region, site.address);
-        let joined = during("joining", site.client()?.describe_database(SAMPLE)).await;
+        let joined = with_spinner("joining", site.client()?.describe_database(SAMPLE)).await;
         joined.with_context(|| format!("wait for the cell in {region}"))?;
         let distance = match *region == home.region {
             true => "the home".to_owned(),
@@ -105,11 +105,11 @@ async fn move_to(client: &Client, site: &Site) -> anyhow::Result<()> {
     let moving = async {
         let begun = client.move_database(VISITS, site.region.as_str()).await?;
         client
-            .wait_for_move(VISITS, begun, READY_DEADLINE, |_| ())
+            .wait_for_move(VISITS, begun, READY_TIMEOUT, |_| ())
             .await?;
         anyhow::Ok(())
     };
-    let moved = during("moving", moving).await;
+    let moved = with_spinner("moving", moving).await;
     moved.with_context(|| format!("move {VISITS} to {}", site.region))
 }
 

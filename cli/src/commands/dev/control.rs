@@ -1,7 +1,6 @@
-//! `tidemark dev stop REGION` and `start REGION`. They reach the running cluster through a Unix socket in its directory.
+//! `tidemark dev stop REGION` and `start REGION`, which control a running dev cluster through a Unix socket in its directory.
 //!
-//! A request is one line of JSON, and the reply is a `Result` in JSON. Standard input cannot be used instead: a shell suspends
-//! `tidemark dev &` when it reads from the terminal.
+//! A request is one line of JSON, and the reply is a `Result` in JSON.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -15,11 +14,11 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use super::nodes::Nodes;
-use super::{READY_DEADLINE, Site};
+use super::{READY_TIMEOUT, Site};
 
 const SOCKET: &str = "control";
 const REQUEST_BYTES_MAX: u64 = 1024;
-const REQUEST_WAIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What to do with one node of a running dev cluster.
 #[derive(clap::Subcommand, Debug, Serialize, Deserialize)]
@@ -49,16 +48,17 @@ pub(super) async fn send(data: &Path, action: &Action) -> anyhow::Result<String>
     let request = serde_json::to_string(action)? + "\n";
     stream.write_all(request.as_bytes()).await?;
     let mut reply = String::new();
-    let read = timeout(2 * READY_DEADLINE, stream.read_to_string(&mut reply)).await;
+    let read = timeout(2 * READY_TIMEOUT, stream.read_to_string(&mut reply)).await;
     read.context("wait for the dev cluster")??;
     let reply: Result<String, String> =
         serde_json::from_str(&reply).context("the dev cluster ended without an answer")?;
     reply.map_err(anyhow::Error::msg)
 }
 
-/// Opens the control socket. The nodes must hold their directory locks, which proves that an existing socket is stale.
+/// Binds the control socket, replacing an old one. Call this only after the nodes have locked their data directories, so that the old
+/// socket cannot belong to a running cluster.
 ///
-/// Failure is not fatal. It happens, for example, if the directory's path is too long for a socket.
+/// On failure, such as a path too long for a socket, prints a warning and returns `None`.
 pub(super) fn listen(data: &Path) -> Option<UnixListener> {
     let path = data.join(SOCKET);
     // If the stale socket cannot be removed, `bind` reports the error.
@@ -73,28 +73,28 @@ pub(super) fn listen(data: &Path) -> Option<UnixListener> {
     listener.ok()
 }
 
-/// Performs one action after another, until a node fails.
+/// Serves `dev stop` and `dev start` requests one at a time, until a node fails.
 pub(super) async fn serve(
     listener: Option<UnixListener>,
     sites: &[Site],
     nodes: &mut Nodes,
 ) -> anyhow::Result<Infallible> {
     let Some(listener) = listener else {
-        return Err(nodes.failure().await);
+        return Err(nodes.wait_for_failure().await);
     };
     loop {
         let (mut stream, _) = tokio::select! {
             accepted = listener.accept() => accepted.context("accept a command")?,
-            error = nodes.failure() => return Err(error),
+            error = nodes.wait_for_failure() => return Err(error),
         };
-        let reply = perform(&mut stream, sites, nodes).await;
+        let reply = handle_request(&mut stream, sites, nodes).await;
         let reply = serde_json::to_vec(&reply.map_err(|error| format!("{error:#}")))?;
         // Ignore a write error: the user may have interrupted `dev stop` or `dev start`.
         let _ = stream.write_all(&reply).await;
     }
 }
 
-async fn perform(
+async fn handle_request(
     stream: &mut UnixStream,
     sites: &[Site],
     nodes: &mut Nodes,
@@ -103,7 +103,7 @@ async fn perform(
         BufReader::new(stream.take(REQUEST_BYTES_MAX)),
         String::new(),
     );
-    timeout(REQUEST_WAIT, reader.read_line(&mut line)).await??;
+    timeout(REQUEST_TIMEOUT, reader.read_line(&mut line)).await??;
     let action: Action = serde_json::from_str(&line)?;
     let (Action::Stop { region } | Action::Start { region }) = &action;
     let number = sites.iter().position(|site| site.region == *region);
@@ -125,7 +125,7 @@ async fn perform(
     let client = site.client()?;
     tokio::select! {
         status = client.node_status() => status.context("wait for the node")?,
-        error = nodes.failure() => return Err(error),
+        error = nodes.wait_for_failure() => return Err(error),
     };
     Ok(format!(
         "The node in {region} runs at http://{}.",

@@ -70,7 +70,7 @@ impl Nodes {
     }
 
     /// Waits until a node ends by itself, and returns why.
-    pub(super) async fn failure(&mut self) -> anyhow::Error {
+    pub(super) async fn wait_for_failure(&mut self) -> anyhow::Error {
         let ended = poll_fn(|context| {
             for node in &mut self.0 {
                 if let Some(task) = &mut node.task

@@ -1,7 +1,6 @@
-//! The sample database of `tidemark dev`: a small shop, the same on every machine.
+//! The sample database of `tidemark dev`: a small shop, generated from a fixed seed.
 //!
-//! Loaded through the API like user data, in batches. Its view is created last, so a shop with the view is complete and one without
-//! is what an interrupted load left.
+//! It is loaded through the API in batches. The view `best_sellers` is created last, so a missing view reveals an interrupted load.
 
 use anyhow::Context;
 use tidemark_client::{Client, Error, FailureKind, Statement, Value};
@@ -27,7 +26,7 @@ CREATE VIEW best_sellers AS
 SELECT products.name, sum(quantity) AS sold, sum(quantity * cents) AS cents
 FROM order_lines JOIN products ON products.id = product
 GROUP BY product ORDER BY sold DESC, products.id";
-const COMPLETE: &str =
+const IS_LOADED_SQL: &str =
     "SELECT count(*) AS views FROM sqlite_schema WHERE type = 'view' AND name = 'best_sellers'";
 
 const SEED: u64 = 8787;
@@ -90,7 +89,10 @@ pub(crate) async fn ensure(client: &Client) -> anyhow::Result<()> {
             kind: FailureKind::DatabaseExists,
             ..
         }) => {
-            let views: Option<i64> = database.prepare(COMPLETE).first_column("views").await?;
+            let views: Option<i64> = database
+                .prepare(IS_LOADED_SQL)
+                .first_column("views")
+                .await?;
             if views == Some(1) {
                 return Ok(());
             }
@@ -133,7 +135,7 @@ fn rows() -> Vec<Statement> {
         let first = random.choice(FIRST_NAMES).expect("not empty");
         let last = random.choice(LAST_NAMES).expect("not empty");
         let city = random.choice(CITIES).expect("not empty");
-        let joined = day(&mut random, 2024);
+        let joined = random_date(&mut random, 2024);
         rows.push(insert(
             "INSERT INTO customers VALUES (?, ?, ?, ?)",
             vec![
@@ -163,7 +165,7 @@ fn rows() -> Vec<Statement> {
     }
     for order in 1..=ORDERS {
         let customer = random.i64(1..=CUSTOMERS);
-        let placed = day(&mut random, 2025);
+        let placed = random_date(&mut random, 2025);
         rows.push(insert(
             "INSERT INTO orders VALUES (?, ?, ?)",
             vec![order.into(), customer.into(), placed.into()],
@@ -188,7 +190,7 @@ fn insert(sql: &str, params: Vec<Value>) -> Statement {
 }
 
 /// Returns a random date in `year`, as text. The day is at most 28, to be valid in every month.
-fn day(random: &mut fastrand::Rng, year: u16) -> String {
+fn random_date(random: &mut fastrand::Rng, year: u16) -> String {
     format!("{year}-{:02}-{:02}", random.u8(1..=12), random.u8(1..=28))
 }
 

@@ -1,7 +1,7 @@
 //! Applies the pending migrations.
 //!
-//! A migration and its row in the migrations table are one import, and so one transaction. It first checks that the table is
-//! unchanged since this client read it. If another client or a restore has changed it, nothing runs, and the client plans again.
+//! Each migration runs in one transaction, which also inserts its row into the migrations table. Another client or a restore may have
+//! changed that table since this client read it. The transaction checks for that first and aborts, and the client plans again.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -10,12 +10,12 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::json;
 use tidemark_migrations::file_name::{FileName, Kind};
-use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
+use tidemark_migrations::layout::{CHECKSUM_SEPARATOR, MigrationFile};
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Right, failure_texts};
 
-use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
+use super::ledger::{Ledger, ROW_MISSING_ERROR, ROW_MISSING_REASON};
 use super::plan::Plan;
 use super::{Checks, DatabaseArgs, changed_files, checksums, local};
 use crate::commands::statements::FlawedGuard;
@@ -25,20 +25,20 @@ use crate::terminal::{self, note};
 
 const CHECK_DROPS: &str = "PRAGMA check_drops;";
 
-/// `apply` gives up after this many plans were made stale by other clients.
-pub(super) const PLANS_MAX: usize = 20;
+/// How often `apply` recomputes the pending migrations after concurrent changes, before it gives up.
+pub(super) const PLAN_ATTEMPTS_MAX: usize = 20;
 
 /// A migration that is ready to run.
 pub(super) struct Migration {
     /// The path of its file.
     pub(super) name: String,
     recorded_as: String,
-    /// The names in the migrations table that this migration's row replaces: earlier runs of a repeatable one.
+    /// For a repeatable migration, the names of its earlier runs, which are deleted from the migrations table.
     replaces: Vec<String>,
     /// `None` for a migration that is written in a programming language.
     sql: Option<Sql>,
     /// Whether the SQL mentions the migrations table, and so may change it.
-    names_table: bool,
+    mentions_ledger: bool,
 }
 
 /// The parts of a migration's transaction.
@@ -75,7 +75,7 @@ pub(super) async fn run(
         changed_files::check(plan, checks, !migrations.is_empty())?;
         changed_files::accept(plan, checks, ledger).await?;
         let mut recorded = plan.recorded();
-        for _ in 0..PLANS_MAX {
+        for _ in 0..PLAN_ATTEMPTS_MAX {
             let mut rest = &migrations[..];
             while let [migration, later @ ..] = rest {
                 if applied.is_empty() {
@@ -110,7 +110,7 @@ pub(super) async fn run(
             (migrations, recorded) = (pending(&plan, ledger, checks).await?, plan.recorded());
             changed_files::check(&plan, checks, !migrations.is_empty())?;
         }
-        Err(keeps_changing(&ledger.table))
+        Err(contention_error(&ledger.table))
     };
     // The migrations before a failed one stay applied, so the way to undo them is printed in either case.
     let outcome = outcome.await;
@@ -150,7 +150,7 @@ pub(super) async fn pending(
     }
     let mut skipped = Vec::new();
     for name in &checks.skip_baseline {
-        // Also accept a baseline that is left out anyway: a script may pass the flag for every database.
+        // `--skip-baseline` may name a baseline that would not run anyway, so that scripts can always pass the flag.
         let left_out = plan.layout.left_out.values().flatten();
         let members = plan.layout.migrations.iter().map(|it| &it.file.path);
         let mut files = members.chain(left_out).filter_map(|it| FileName::of(it));
@@ -164,13 +164,13 @@ pub(super) async fn pending(
     for name in &checks.skip_row_check {
         unchecked.push(&plan.layout.migrations[plan.find(name)?].name);
     }
-    // Create the table only if it is missing: even IF NOT EXISTS needs the schema right, which a data migration does not.
+    // Omit CREATE TABLE if the table exists: even IF NOT EXISTS needs the `schema` permission, which the token may lack.
     let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
     let mut has_checks = false;
     let mut prepare = |migration: &MigrationFile, kept: &BTreeSet<&str>| {
-        if let Some(objection) = &migration.objection {
-            bail!("{objection}");
+        if let Some(rejection_reason) = &migration.rejection_reason {
+            bail!("{rejection_reason}");
         }
         let path = &migration.file.path;
         let text = plan.folder.read(path)?;
@@ -187,11 +187,11 @@ pub(super) async fn pending(
         let check = if is_checked { CHECK_DROPS } else { "" };
         // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
         let unique = ledger.client.new_request_id();
-        let record = ledger.record_statements(migration) + &ledger.keep_statement(kept);
-        let names_table = body.to_lowercase().contains(&ledger.table.to_lowercase());
+        let record = ledger.record_statements(migration) + &ledger.assert_recorded_sql(kept);
+        let mentions_ledger = body.to_lowercase().contains(&ledger.table.to_lowercase());
         let mut checksum = String::new();
         // Also recreate the checksum table after a DROP: an ORM may drop it, because it is not in the model.
-        if plan.checksums.is_none() || (names_table && script::drops_table(&body)) {
+        if plan.checksums.is_none() || (mentions_ledger && script::drops_table(&body)) {
             checksum += &checksums::create_statement(&ledger.table);
         }
         // Store no checksum for a repeatable migration, which is meant to change.
@@ -207,21 +207,21 @@ pub(super) async fn pending(
             body: format!("{body}\n-- {unique}\n{record}"),
             checksum,
         };
-        Ok((sql, names_table))
+        Ok((sql, mentions_ledger))
     };
     let (mut migrations, mut kept) = (Vec::new(), plan.applied());
     for migration in plan.pending() {
         let name = migration.file.path.clone();
-        if migration.is_out_of_reach && skipped.contains(&name) {
+        if migration.has_version_gap && skipped.contains(&name) {
             note!("left out (only a new database begins with a baseline): {name}");
             continue;
         }
         kept.insert(&migration.name);
         let sql = (migration.file.kind != Kind::Program).then(|| prepare(migration, &kept));
-        let (sql, names_table) = sql.transpose().with_context(|| name.clone())?.unzip();
+        let (sql, mentions_ledger) = sql.transpose().with_context(|| name.clone())?.unzip();
         migrations.push(Migration {
             sql,
-            names_table: names_table == Some(true),
+            mentions_ledger: mentions_ledger == Some(true),
             replaces: migration.earlier_runs.clone(),
             recorded_as: migration.name.clone(),
             name,
@@ -244,8 +244,8 @@ pub(super) async fn pending(
     Ok(migrations)
 }
 
-/// Warns of each `require` guard that admits everybody in an older version of the named statements. Such a guard stays installed if
-/// the migrations stop before the one that replaces it.
+/// Warns if a migration defines a named statement whose `require` (its access check) admits every user, even though a pending
+/// migration replaces it. The faulty check would remain in force if `apply` stopped between the two.
 fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
     let all = plan.layout.migrations.iter();
     let releases = Vec::from_iter(
@@ -300,11 +300,11 @@ impl Migration {
         while !recorded.contains(&self.recorded_as) {
             let sql = format!(
                 "{head}{}{body}{}\n",
-                ledger.check_statement(recorded),
+                ledger.assert_unchanged_sql(recorded),
                 checksum.unwrap_or_default()
             );
             let running = ledger.run(target, name, &sql);
-            let error = match progress::during(format!("applying {name}"), running).await {
+            let error = match progress::with_spinner(format!("applying {name}"), running).await {
                 Ok(bookmark) => {
                     if checksum.is_none() {
                         note!(
@@ -314,9 +314,12 @@ impl Migration {
                     }
                     recorded.retain(|it| !self.replaces.contains(it));
                     recorded.insert(self.recorded_as.clone());
-                    if self.names_table && !later.is_empty() {
+                    if self.mentions_ledger && !later.is_empty() {
                         *recorded = ledger.names().await?;
-                        ensure!(recorded.contains(&self.recorded_as), vanished(name));
+                        ensure!(
+                            recorded.contains(&self.recorded_as),
+                            missing_row_message(name)
+                        );
                     }
                     return Ok(Applied::Now(bookmark));
                 }
@@ -325,7 +328,7 @@ impl Migration {
             if !error.is::<Refused>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
-            // Retry without the checksum: a data migration must not need the right to create the checksum table.
+            // The token lacks permission to create the checksum table. Retry without storing the checksum.
             if failure_texts::is_missing_right(&error.to_string(), Right::Schema)
                 && checksum.take().is_some()
             {
@@ -335,17 +338,18 @@ impl Migration {
             let now = ledger.names().await;
             let now = now.with_context(|| format!("{name} did not run ({error})"))?;
             if now == *recorded {
-                return Err(self.locate(&sql, &error.to_string()));
+                return Err(self.error_with_location(&sql, &error.to_string()));
             }
             let ours = || std::iter::once(self).chain(later);
             let (gone, new) = (&*recorded - &now, &now - &*recorded);
-            // A migration may delete the records of files that are gone, and a repeatable one replaces its own.
-            let may_have_deleted = ours().any(|it| it.names_table && new.contains(&it.recorded_as));
+            // A missing row suggests a restore, unless a migration edited the table or the row was a repeatable migration's.
+            let may_have_deleted =
+                ours().any(|it| it.mentions_ledger && new.contains(&it.recorded_as));
             if let Some(gone) = gone
                 .iter()
-                .find(|it| !may_have_deleted && !it.contains(CHECKSUM_SIGN))
+                .find(|it| !may_have_deleted && !it.contains(CHECKSUM_SEPARATOR))
             {
-                bail!(vanished(gone));
+                bail!(missing_row_message(gone));
             }
             let is_foreseen = !new.is_empty()
                 && new
@@ -363,7 +367,7 @@ impl Migration {
     }
 
     /// Rewrites the node's error to name the file and line. Its statement number is dropped, as it counts our added statements.
-    fn locate(&self, sql: &str, refusal: &str) -> anyhow::Error {
+    fn error_with_location(&self, sql: &str, refusal: &str) -> anyhow::Error {
         let name = &self.name;
         if let Some(harm) = failure_texts::why_check_drops_failed(refusal) {
             return anyhow!(
@@ -374,23 +378,23 @@ impl Migration {
         let location = failure_texts::split_location(refusal);
         let message = without_offset(location.map_or(refusal, |(message, ..)| message));
         match location {
-            // The last line is ours, and records the migration. Foreign key violations are reported there.
+            // Show no line number for the last line, which this command appended. Foreign key violations are reported on it.
             Some((_, line, statement)) if line != sql.lines().count() => {
                 anyhow!("{name}, line {line}: {message}, in {statement}")
             }
-            Some(_) if message.starts_with(NOT_KEPT) => {
-                anyhow!("{name} was rolled back, because {NOT_KEPT_REASON}")
+            Some(_) if message.starts_with(ROW_MISSING_ERROR) => {
+                anyhow!("{name} was rolled back, because {ROW_MISSING_REASON}")
             }
             Some(_) | None => anyhow!("{name}: {message}"),
         }
     }
 }
 
-pub(super) fn keeps_changing(table: &str) -> anyhow::Error {
+pub(super) fn contention_error(table: &str) -> anyhow::Error {
     anyhow!("other clients keep changing the table {table}: try again when they are done")
 }
 
-fn vanished(name: &str) -> String {
+fn missing_row_message(name: &str) -> String {
     format!(
         "{name} is no longer recorded as applied, so the database may have been restored meanwhile. No further migration has \
          run: check the database, and apply again"

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 use tidemark_migrations::layout::MigrationFile;
 
-use super::ledger::{Ledger, NOT_KEPT, NOT_KEPT_REASON};
+use super::ledger::{Ledger, ROW_MISSING_ERROR, ROW_MISSING_REASON};
 use super::other_tools::State;
 use super::plan::Plan;
 use super::{DatabaseArgs, changed_files};
@@ -35,7 +35,7 @@ pub(super) async fn run(
         .map(|it| plan.find(it))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let end = *named.iter().max().expect("--to is required");
-    let listed = plan.listed_by_others(&[])?;
+    let listed = plan.other_tool_states(&[])?;
     let mut migrations = Vec::new();
     let all = plan.layout.migrations[..=end].iter().enumerate();
     for (index, migration) in all.filter(|(_, it)| plan.is_pending(it)) {
@@ -68,15 +68,15 @@ pub(super) async fn run(
         let records = migrations.iter().map(|it| ledger.record_statements(it));
         let mut kept = plan.applied();
         kept.extend(migrations.iter().map(|it| &*it.name));
-        let sql =
-            String::from_iter(create.into_iter().chain(records)) + &ledger.keep_statement(&kept);
+        let sql = String::from_iter(create.into_iter().chain(records))
+            + &ledger.assert_recorded_sql(&kept);
         let database = ledger.client.database(&ledger.uuid);
-        let recorded = progress::during("recording", database.exec(sql).into_future()).await;
+        let recorded = progress::with_spinner("recording", database.exec(sql).into_future()).await;
         if recorded
             .as_ref()
-            .is_err_and(|it| it.to_string().starts_with(NOT_KEPT))
+            .is_err_and(|it| it.to_string().starts_with(ROW_MISSING_ERROR))
         {
-            bail!("nothing was recorded, because {NOT_KEPT_REASON}");
+            bail!("nothing was recorded, because {ROW_MISSING_REASON}");
         }
         recorded.context("record the migrations")?;
     }
@@ -102,25 +102,25 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Fails if recording `recorded` would let the next `apply` silently run a file that it now refuses as in doubt. That can happen
-/// because the migrations table does not show whether a file was run or only recorded.
+/// Fails if marking `recorded` as applied would disable a safety check. `apply` refuses files that another migration tool may already
+/// have run ("in doubt"), but new rows in the migrations table can make such a file look safe to run.
 fn check_doubtful_files(
     plan: &Plan,
     before: &[State],
     recorded: &[&MigrationFile],
 ) -> anyhow::Result<()> {
-    let after = plan.listed_by_others(recorded)?;
-    let is_refused = |index: usize| {
+    let after = plan.other_tool_states(recorded)?;
+    let is_file_blocked = |index: usize| {
         after
             .as_ref()
             .is_some_and(|it| it.states[index] != State::NotApplied)
     };
-    let stays = |it: &MigrationFile| {
+    let stays_pending = |it: &MigrationFile| {
         plan.is_pending(it) && recorded.iter().all(|other| other.name != it.name)
     };
     let all = plan.layout.migrations.iter().zip(before).enumerate();
     let ended = String::from_iter(all.filter_map(|(index, (it, state))| match state {
-        State::InDoubt(why) if stays(it) && !is_refused(index) => {
+        State::InDoubt(why) if stays_pending(it) && !is_file_blocked(index) => {
             Some(format!("\n  {}: {why}", it.file.path))
         }
         State::InDoubt(_) | State::Applied | State::NotApplied => None,

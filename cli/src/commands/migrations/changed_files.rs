@@ -60,7 +60,7 @@ pub(super) fn find_renamed(plan: &Plan) -> anyhow::Result<Vec<(&str, &str)>> {
         };
         let (mut alike, mut is_unchanged) = (Vec::new(), false);
         for migration in plan.pending() {
-            if !migration.is_out_of_reach && old.may_have_become(&migration.file) {
+            if !migration.has_version_gap && old.may_be_renamed_to(&migration.file) {
                 let path = migration.file.path.as_str();
                 is_unchanged |= stored.starts_with(&checksums::of(&plan.folder.read(path)?));
                 alike.push((path, name));

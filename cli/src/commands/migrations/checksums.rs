@@ -1,7 +1,7 @@
-//! The table with a checksum of each applied migration. It is separate from the migrations table, whose columns are wrangler's.
+//! The table with a checksum of each applied migration, used to detect files that were edited afterwards.
 //!
-//! Other tools and earlier releases write no checksums, and may replace a migration's row. So each checksum is stored with that row's
-//! id and time, and is valid only while both match.
+//! It is separate so that the migrations table stays compatible with wrangler. Other tools may rewrite a migration's row without
+//! updating its checksum, so a checksum is only valid while its `id` and `applied_at` match that row.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub(super) fn of(text: &str) -> String {
     hash_tokens(&sections::up(&text).map_or(text, |up| up.sql))
 }
 
-/// Returns what the table stores for a file. It begins with [`of`]. If a string has a carriage return, a second checksum follows, in
-/// which the line ends of strings count.
+/// Returns the stored form of a file's checksum: [`of`], which ignores line endings. If a string literal contains a carriage return,
+/// a second checksum is appended that does depend on the line endings in literals.
 pub(super) fn with_line_ends(text: &str) -> String {
     match sections::up(text) {
         Ok(up) if tokens(&up.sql).any(|it| it.text.contains('\r')) => {

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use tidemark_client::{Client, Error, FailureKind, Past};
 use tidemark_migrations::file_name::Kind;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
+use tidemark_migrations::layout::{CHECKSUM_SEPARATOR, MigrationFile};
 use tidemark_protocol::dump::quoted;
 
 use crate::access::NodeArgs;
@@ -15,10 +15,10 @@ use crate::output::double_quoted_string;
 use crate::progress::Progress;
 use crate::terminal::note;
 
-/// The error of [`Ledger::keep_statement`] begins like this.
-pub(super) const NOT_KEPT: &str = "integer overflow";
-/// The message shown to the user for a `NOT_KEPT` error.
-pub(super) const NOT_KEPT_REASON: &str = "the table of migrations would lack the record of a migration that has run and is still in \
+/// The prefix of the SQLite error with which [`Ledger::assert_recorded_sql`] fails if a migration's row is missing.
+pub(super) const ROW_MISSING_ERROR: &str = "integer overflow";
+/// The message shown to the user for a `ROW_MISSING_ERROR` error.
+pub(super) const ROW_MISSING_REASON: &str = "the table of migrations would lack the record of a migration that has run and is still in \
     the folder, so it would run again. Remove the statement, trigger or ON CONFLICT clause that discards records";
 
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Ledger {
     /// The command's arguments that select the nodes, database, table and folder, for printing follow-up commands.
     pub(super) nodes: NodeArgs,
     pub(super) arguments: Vec<String>,
-    /// Whether to try each migration as a single request before an import. A node runs only a few imports at a time.
+    /// Whether to first try each migration as an ordinary request. The fallback, an import, has low concurrency limits.
     pub(super) sends_scripts: bool,
 }
 
@@ -47,8 +47,8 @@ impl Ledger {
     pub(super) const IS_LEDGER_SQL: &str =
         "t.sql LIKE '%name TEXT UNIQUE,%applied_at TIMESTAMP DEFAULT CURRENT_TIMESTAMP NOT NULL%'";
 
-    /// Runs the SQL of the file `name` as one transaction, and returns the bookmark of the new state. The SQL must fail if it has
-    /// run before.
+    /// Runs the migration `name` as one transaction, and returns the resulting bookmark. `sql` may be sent twice, so it must fail if
+    /// it has already been applied.
     pub(super) async fn run(
         &self,
         target: &Target,
@@ -111,7 +111,7 @@ impl Ledger {
     }
 
     /// Whether the database has no other migrations table, such as one for another folder.
-    pub(super) async fn is_the_only_one(&self) -> anyhow::Result<bool> {
+    pub(super) async fn is_only_ledger(&self) -> anyhow::Result<bool> {
         let sql = format!(
             "SELECT 1 FROM sqlite_schema t WHERE name <> ? COLLATE NOCASE AND {}",
             Self::IS_LEDGER_SQL
@@ -140,9 +140,9 @@ impl Ledger {
     }
 
     /// Returns a statement, on one line, that fails unless the table has exactly these names.
-    pub(super) fn check_statement(&self, recorded: &BTreeSet<String>) -> String {
+    pub(super) fn assert_unchanged_sql(&self, recorded: &BTreeSet<String>) -> String {
         let (table, count) = (quoted(&self.table), recorded.len());
-        let names = Vec::from_iter(recorded.iter().map(|it| text(it))).join(",");
+        let names = Vec::from_iter(recorded.iter().map(|it| sql_literal(it))).join(",");
         let has_changed =
             format!("count(DISTINCT name) <> {count} OR total(name NOT IN ({names})) > 0");
         format!("SELECT {} FROM {table};", fail_if(&has_changed))
@@ -163,24 +163,25 @@ impl Ledger {
     pub(super) fn record_statements(&self, migration: &MigrationFile) -> String {
         // Qualify with `main`: the migration may have created a temporary table of the same name.
         let table = format!("main.{}", quoted(&self.table));
-        let name = text(&migration.name);
+        let name = sql_literal(&migration.name);
         let insert = format!("INSERT INTO {table} (name) VALUES ({name});");
         if migration.file.kind != Kind::Flyway('R') {
             return insert;
         }
-        // Only the newest checksum of a repeatable migration stays, so that a return to an older text runs too. Another client
-        // may have added one since the table was read.
-        let prefix = text(&format!("{}{CHECKSUM_SIGN}", migration.file.path));
-        let earlier = Vec::from_iter(migration.earlier_runs.iter().map(|it| text(it))).join(", ");
+        // Delete the rows of this repeatable migration's earlier runs, so that reverting the file makes it run again. Match by prefix
+        // too, because another client may have added a row since the table was read.
+        let prefix = sql_literal(&format!("{}{CHECKSUM_SEPARATOR}", migration.file.path));
+        let earlier =
+            Vec::from_iter(migration.earlier_runs.iter().map(|it| sql_literal(it))).join(", ");
         format!(
             "{insert} DELETE FROM {table} WHERE name <> {name} AND (instr(name, {prefix}) = 1 OR name IN ({earlier}));"
         )
     }
 
     /// Returns a statement, on one line, that fails unless the table has all of these names.
-    pub(super) fn keep_statement(&self, names: &BTreeSet<&str>) -> String {
+    pub(super) fn assert_recorded_sql(&self, names: &BTreeSet<&str>) -> String {
         let check = fail_if(&format!("count(DISTINCT name) < {}", names.len()));
-        let names = Vec::from_iter(names.iter().map(|it| text(it))).join(",");
+        let names = Vec::from_iter(names.iter().map(|it| sql_literal(it))).join(",");
         format!(
             "SELECT {check} FROM main.{} WHERE name IN ({names});",
             quoted(&self.table)
@@ -201,6 +202,6 @@ fn fail_if(condition: &str) -> String {
     format!("abs({} - ({condition}))", -i64::MAX)
 }
 
-fn text(name: &str) -> String {
+fn sql_literal(name: &str) -> String {
     format!("'{}'", name.replace('\'', "''"))
 }

@@ -69,7 +69,7 @@ impl LocalSchema {
     }
 
     /// Returns the rows of a query as strings. A non-text value becomes an empty string.
-    pub(crate) fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
+    pub(crate) fn query_strings(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
         let mut sink = RowCollector::default();
         self.run(sql, &mut sink)?;
         let text = |value| {

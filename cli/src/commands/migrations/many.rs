@@ -1,7 +1,7 @@
-//! Migrations for all databases that match a pattern.
+//! Runs migration commands on all databases whose name matches a pattern.
 //!
-//! Each database's migrations table is the only state, so repeating a command is all that is needed after any interruption. Databases
-//! whose tables have the same names and checksums share one plan.
+//! Progress is stored only in each database's migrations table, so an interrupted command can simply be run again. The plan (the list
+//! of pending migrations) is computed once for all databases that have applied the same migrations.
 
 mod apply;
 mod changed_files;
@@ -20,17 +20,17 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::pattern::NamePattern;
 
 pub(super) use self::apply::RolloutArgs;
-use super::apply::{Migration, PLANS_MAX, keeps_changing, pending};
+use super::apply::{Migration, PLAN_ATTEMPTS_MAX, contention_error, pending};
 use super::checksums::{self, Checksums};
 use super::ledger::Ledger;
 use super::plan::Plan;
-use super::{ANSWER_WAIT, Checks, DatabaseArgs, TABLE_DEFAULT, other_tools};
+use super::{Checks, DatabaseArgs, RESPONSE_TIMEOUT, TABLE_DEFAULT, other_tools};
 use crate::commands::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::output::counted;
 use crate::terminal::note;
 
-/// A larger database is migrated by imports, which may take longer than a request.
-const SMALL_BYTES_MAX: u64 = 64 << 20;
+/// Above this database size, migrations run as imports, which have a longer timeout than ordinary requests.
+const IMPORT_THRESHOLD_BYTES: u64 = 64 << 20;
 
 const TEMPLATE_FAILED: &str = "the command did not finish the template, so it went no further. Mend the cause and run it again";
 
@@ -57,7 +57,7 @@ type LedgerState = Option<(BTreeSet<String>, Checksums)>;
 type Schema = BTreeMap<String, String>;
 
 /// One command on the databases of a pattern.
-pub(super) struct Many<'a> {
+pub(super) struct BulkMigrator<'a> {
     args: &'a DatabaseArgs,
     /// The flags of `apply`. If `None`, the pending files are neither read nor checked.
     checks: Option<&'a Checks>,
@@ -92,7 +92,7 @@ struct Inspection {
     schema: Schema,
 }
 
-impl<'a> Many<'a> {
+impl<'a> BulkMigrator<'a> {
     pub(super) async fn begin(
         pattern: NamePattern,
         args: &'a DatabaseArgs,
@@ -101,9 +101,9 @@ impl<'a> Many<'a> {
     ) -> anyhow::Result<Self> {
         let named = pattern.to_string();
         let (folder, binding) = args.project.find(Some(&named))?;
-        binding.environment_of(Some(&named), args.is_named_by_variable())?;
+        binding.check_environment(Some(&named), args.is_named_by_variable())?;
         folder.require()?;
-        let client = args.target.client(ANSWER_WAIT)?;
+        let client = args.target.client(RESPONSE_TIMEOUT)?;
         let template = match &many.template {
             Some(name) => Some(find_template(&client, name).await?),
             None => None,
@@ -149,14 +149,14 @@ impl<'a> Many<'a> {
     }
 
     /// Marks the databases that have no outcome yet as `NotTried`.
-    fn stop<T>(&self, outcomes: &mut Outcomes<T>) {
+    fn mark_rest_not_tried<T>(&self, outcomes: &mut Outcomes<T>) {
         let others = Self::without_outcome(&self.matching.databases, outcomes);
         outcomes.extend(others.into_iter().map(|it| (it, Outcome::NotTried)));
     }
 
-    /// Does `work` on the template, if there is one, and then on the databases that have no outcome yet. Returns `false` if it has
-    /// stopped at the template.
-    async fn template_then_others<T>(
+    /// Runs `work` on the template database, if any, and then on the databases that have no outcome yet. If the template fails, skips
+    /// the others and returns `false`.
+    async fn run_template_first<T>(
         &self,
         outcomes: &mut Outcomes<T>,
         doing: &str,
@@ -173,10 +173,10 @@ impl<'a> Many<'a> {
             let is_done = of_template.done().count() == 1;
             outcomes.extend(of_template.0);
             if !is_done {
-                self.stop(outcomes);
+                self.mark_rest_not_tried(outcomes);
                 return Ok(false);
             }
-            // List again. A new database is listed before it copies the template, so this finds every copy of the old template.
+            // List again, to include databases that were created from the template before `work` changed it.
             databases = self.matching.list_again().await?;
         }
         let others = Self::without_outcome(&databases, outcomes);
@@ -209,12 +209,12 @@ impl<'a> Many<'a> {
         database: &MatchedDatabase,
         with_schema: bool,
     ) -> anyhow::Result<Inspection> {
-        for _ in 0..PLANS_MAX {
+        for _ in 0..PLAN_ATTEMPTS_MAX {
             if let Some(seen) = self.try_inspect(database, with_schema).await? {
                 return Ok(seen);
             }
         }
-        Err(keeps_changing(&self.table))
+        Err(contention_error(&self.table))
     }
 
     /// One attempt of `inspect`. Returns `None` if the migrations table changed meanwhile, so the plan may not fit the schema.
@@ -271,7 +271,7 @@ impl<'a> Many<'a> {
 
         let bytes = tables.meta.size_after;
         let ledger = Ledger {
-            sends_scripts: bytes <= SMALL_BYTES_MAX,
+            sends_scripts: bytes <= IMPORT_THRESHOLD_BYTES,
             ..self.ledger_of(database)
         };
         // Other migrations tables affect the plan too, so a database that has any cannot share a cached plan.

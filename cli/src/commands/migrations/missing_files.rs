@@ -1,7 +1,7 @@
-//! Finds the files that Flyway has run, and that are now missing or changed.
+//! For a database that Flyway (another migration tool) used to manage, finds files that it ran and that are now missing or edited.
 //!
-//! Such a file may have been deleted, renamed, split or merged into others, and Flyway's table can have any name. So any pending file
-//! might repeat it, and is in doubt until Tidemark has recorded a migration that Flyway does not list.
+//! Their SQL may have moved into any pending file, and would then run twice. So all pending files are "in doubt": they run only with
+//! `--run-doubtful`. This ends once Tidemark has applied a migration that Flyway's table does not list.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::terminal::note;
 #[derive(Debug)]
 pub(super) struct MissingFiles {
     pub(super) table: String,
-    /// Why a pending file is in doubt.
+    /// The explanation, for the user, of why a pending file may already have run.
     pub(super) reason: String,
     /// The files that Flyway's tables list.
     listed: BTreeSet<String>,
@@ -32,13 +32,13 @@ impl MissingFiles {
             return Ok(None);
         }
         let files = folder.files()?;
-        // If one table is certainly about this folder, the others are those of other modules.
+        // An app may have several Flyway tables. If one of them lists files of this folder, ignore the others.
         let is_known = tables
             .iter()
-            .any(|it| it.names_a_file && it.scripts().next().is_some());
-        for table in tables.iter().filter(|it| it.names_a_file || !is_known) {
+            .any(|it| it.matches_folder && it.scripts().next().is_some());
+        for table in tables.iter().filter(|it| it.matches_folder || !is_known) {
             let mut missing = Vec::new();
-            for script in table.scripts_to_find(&files) {
+            for script in table.expected_scripts(&files) {
                 let is_it = |it: &&FileName| table.is_relevant && base_name(&it.path) == script;
                 match files.iter().find(is_it) {
                     Some(file)
@@ -72,8 +72,8 @@ impl MissingFiles {
         Ok(None)
     }
 
-    /// Whether the missing files still put pending ones in doubt, given these recorded migrations.
-    pub(super) fn still_matter(&self, recorded: &[&str]) -> bool {
+    /// Whether pending files must still be suspected of repeating the missing ones, given the applied migrations.
+    pub(super) fn block_pending_files(&self, recorded: &[&str]) -> bool {
         !has_taken_over(&self.listed, recorded)
     }
 }

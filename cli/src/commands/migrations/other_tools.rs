@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use tidemark_migrations::file_name::{FileName, Kind, base_name, split_version};
 use tidemark_migrations::folder::Folder;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, MigrationFile};
+use tidemark_migrations::layout::{CHECKSUM_SEPARATOR, MigrationFile};
 use tidemark_protocol::dump::quoted;
 
 use super::ledger::Ledger;
@@ -17,7 +17,7 @@ use super::ledger::Ledger;
 const DRIZZLE: &str = "__drizzle_migrations";
 const ATLAS: &str = "atlas_schema_revisions";
 const FLYWAY: &str = "flyway_schema_history";
-/// dbmate has a table of this name too, without the column `dirty`.
+/// golang-migrate's table. dbmate uses the same name, but has no `dirty` column.
 const GOLANG_MIGRATE: &str = "schema_migrations";
 const FLYWAY_BEFORE_5: &str = "schema_version";
 const GOOSE: &str = "goose_db_version";
@@ -46,7 +46,7 @@ const NOT_APPLIED: [ColumnSql; 8] = [
     (PRISMA, "finished_at", "finished_at IS NULL"),
     (PRISMA, "rolled_back_at", "rolled_back_at IS NOT NULL"),
     ("_sqlx_migrations", "success", "NOT success"),
-    // `atlas migrate set` adds 4 to the type, and leaves the counts as they are.
+    // Bit 4 of `type` marks a migration as resolved by `atlas migrate set`, which leaves `applied` below `total`.
     (ATLAS, "total", "applied < total AND type & 4 = 0"),
     (FLYWAY, "success", "NOT success"),
     (FLYWAY, "type", "type LIKE 'UNDO%'"),
@@ -89,7 +89,7 @@ const DESCRIPTIONS: [ColumnSql; 4] = [
     ),
 ];
 /// Conditions for rows that also cover all earlier versions: baselines, and the one row of golang-migrate.
-const COVERING: [ColumnSql; 3] = [
+const COVERS_EARLIER: [ColumnSql; 3] = [
     (ATLAS, "type", "type & 1"),
     (FLYWAY, "type", "type LIKE '%BASELINE'"),
     (GOLANG_MIGRATE, "dirty", "1"),
@@ -120,9 +120,8 @@ pub(super) struct Table {
     /// The tool's default name for this table, as in [`TABLES`].
     usual_name: &'static str,
     rows: Vec<Row>,
-    /// Whether the table certainly belongs to this folder: it has the checksum of a file here, or the name of a numbered one with no
-    /// checksum.
-    pub(super) names_a_file: bool,
+    /// Whether a row matches a file of this folder: by checksum, or by name if the row has no checksum.
+    pub(super) matches_folder: bool,
     /// Whether the table is assumed to belong to this folder. Another module of the user's app may have its own Flyway table.
     pub(super) is_relevant: bool,
 }
@@ -198,7 +197,7 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
                     || !row.checksum.is_empty() && checksums.contains(&row.checksum)
             };
             tables.push(Table {
-                names_a_file: rows.iter().any(is_named),
+                matches_folder: rows.iter().any(is_named),
                 is_relevant: !ledger.ignores_other_tools
                     && (name == usual_name || name == FLYWAY_BEFORE_5),
                 name,
@@ -207,10 +206,10 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
             });
         }
     }
-    let is_named_flyway = |it: &Table| it.usual_name == FLYWAY && it.names_a_file;
+    let is_named_flyway = |it: &Table| it.usual_name == FLYWAY && it.matches_folder;
     if tables.iter().any(is_named_flyway) {
         for table in tables.iter_mut().filter(|it| it.usual_name == FLYWAY) {
-            table.is_relevant = table.names_a_file;
+            table.is_relevant = table.matches_folder;
         }
     }
     Ok(tables)
@@ -236,7 +235,7 @@ pub(super) fn applied_by_flyway(tables: &[Table]) -> Vec<FileName> {
 }
 
 /// Returns the first table that lists a pending migration, or else the first that lists any.
-pub(super) fn listed<'a>(
+pub(super) fn find_states<'a>(
     tables: &'a [Table],
     folder: &Folder,
     migrations: &[MigrationFile],
@@ -246,8 +245,8 @@ pub(super) fn listed<'a>(
     let mut of_recorded = None;
     for table in tables {
         let listed = match table.usual_name {
-            DRIZZLE => by_hash(&table.rows, folder, migrations),
-            _ => table.by_name(folder, migrations, recorded)?,
+            DRIZZLE => states_by_hash(&table.rows, folder, migrations),
+            _ => table.states_by_name(folder, migrations, recorded)?,
         };
         let all = migrations.iter().zip(&listed.states);
         let known = Vec::from_iter(all.filter(|(_, state)| **state != State::NotApplied));
@@ -270,9 +269,9 @@ impl Table {
         rows.map(|row| base_name(&row.script))
     }
 
-    /// For a Flyway table, returns everything that Flyway has run, including repeatable files and Java classes. A baseline version is
-    /// included, standing for unknown files, unless it is 0 or covers some of `files`.
-    pub(super) fn scripts_to_find(&self, files: &[FileName]) -> impl Iterator<Item = &str> {
+    /// Returns the scripts that Flyway has run, which should therefore exist in the folder. A baseline row stands for unknown earlier
+    /// scripts, so it is returned too, unless its version is 0 or `files` has a file at or below that version.
+    pub(super) fn expected_scripts(&self, files: &[FileName]) -> impl Iterator<Item = &str> {
         let is_known_baseline = move |row: &Row| {
             let version = split_version(&row.key, false).0;
             let is_covered = |it: &FileName| !it.version.is_empty() && it.version <= version;
@@ -292,14 +291,14 @@ impl Table {
             .then(|| checksum(folder, file))
             .filter(|it| it != "0")?;
         let row = self.rows.iter().rfind(|row| row.checksum == sum)?;
-        (row.is_not_applied == 0 && !row.is_of(file)).then_some(&row.script)
+        (row.is_not_applied == 0 && !row.matches_file(file)).then_some(&row.script)
     }
 
     pub(super) fn has_text_of(&self, folder: &Folder, file: &FileName) -> bool {
         self.rows.iter().any(|row| row.has_text_of(folder, file))
     }
 
-    fn by_name(
+    fn states_by_name(
         &self,
         folder: &Folder,
         migrations: &[MigrationFile],
@@ -310,12 +309,12 @@ impl Table {
         known.extend(
             recorded
                 .iter()
-                .filter_map(|it| FileName::of(it.split(CHECKSUM_SIGN).next()?)),
+                .filter_map(|it| FileName::of(it.split(CHECKSUM_SEPARATOR).next()?)),
         );
         let has_run = rows
             .iter()
             .filter(|row| row.is_not_applied == 0 || row.has_failed != 0);
-        let without_file = has_run.filter(|row| !known.iter().any(|file| row.is_of(file)));
+        let without_file = has_run.filter(|row| !known.iter().any(|file| row.matches_file(file)));
         let without_file = Vec::from_iter(without_file.filter_map(Row::file));
         // If undoing a migration fails, golang-migrate marks the version before it as dirty.
         let dirty = rows
@@ -324,7 +323,7 @@ impl Table {
         let after_dirty = dirty.and_then(|row| {
             migrations
                 .windows(2)
-                .find(|it| row.is_of(&it[0].file) && !recorded.contains(&&*it[0].name))
+                .find(|it| row.matches_file(&it[0].file) && !recorded.contains(&&*it[0].name))
         });
         let state = |MigrationFile {
                          file,
@@ -342,7 +341,7 @@ impl Table {
                 .filter(|old| is_repeatable(old) == is_repeatable(file));
             match (
                 self.state(folder, file),
-                alike.find(|old| old.may_have_become(file)),
+                alike.find(|old| old.may_be_renamed_to(file)),
             ) {
                 (State::NotApplied, Some(old)) => State::InDoubt(format!(
                     "the table lists {}, which may be its earlier name",
@@ -364,7 +363,7 @@ impl Table {
             }
         };
         let mut states = Vec::from_iter(migrations.iter().map(state));
-        // A failed row that matches no file puts the next migration in doubt, until we have applied one ourselves.
+        // If the tool failed on a file that is gone, the first unapplied file may repeat part of it. Mark that file as in doubt.
         let next = migrations
             .iter()
             .zip(&mut states)
@@ -372,7 +371,7 @@ impl Table {
         if let Some((_, state)) = next.filter(|(it, _)| !recorded.contains(&&*it.name))
             && let Some(failed) = self
                 .failures()
-                .find(|row| !migrations.iter().any(|it| row.is_of(&it.file)))
+                .find(|row| !migrations.iter().any(|it| row.matches_file(&it.file)))
         {
             let failed = failed.file().map_or(failed.key.clone(), |it| it.path);
             *state = State::InDoubt(format!(
@@ -405,7 +404,7 @@ impl Table {
                 && !file.version.is_empty()
                 && file.version < split_version(&row.key, false).0
         };
-        let is_applied = match self.rows.iter().rfind(|row| row.is_of(file)) {
+        let is_applied = match self.rows.iter().rfind(|row| row.matches_file(file)) {
             Some(row) if row.has_failed != 0 => return State::InDoubt("it has failed".to_owned()),
             Some(row) if row.is_not_applied != 0 => false,
             Some(row) if file.kind == Kind::Flyway('R') => row.has_checksum_of(folder, file),
@@ -426,13 +425,13 @@ impl Row {
         self.checksum.is_empty() || self.checksum == checksum(folder, file)
     }
 
-    /// Whether this row is about `file`. Subfolders are ignored, as Flyway's files may move. The description must match too, because
-    /// another file may get the version in a merge.
-    fn is_of(&self, file: &FileName) -> bool {
+    /// Whether this row describes `file`, ignoring subfolders. Both version and description must match, because a Git merge may give
+    /// the version number to a different file.
+    fn matches_file(&self, file: &FileName) -> bool {
         let described = FileName::of(&self.script)
             .filter(|it| matches!(it.kind, Kind::Flyway('V') | Kind::Plain));
         let is_described_alike = described.is_none_or(|it| it.words == file.words);
-        (names(&self.key, file) && is_described_alike)
+        (key_matches_file(&self.key, file) && is_described_alike)
             || base_name(&self.script) == base_name(&file.path)
     }
 
@@ -479,7 +478,7 @@ fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> Str
         text(key),
         any(&NOT_APPLIED),
         any(&FAILED),
-        any(&COVERING),
+        any(&COVERS_EARLIER),
         match DESCRIPTIONS.iter().find(|it| it.0 == table && has(it.1)) {
             Some((.., script)) => text(script),
             None => of_flyway("script"),
@@ -490,7 +489,11 @@ fn select(name: &str, table: &str, key: &str, has: impl Fn(&str) -> bool) -> Str
     )
 }
 
-fn by_hash(rows: &[Row], folder: &Folder, migrations: &[MigrationFile]) -> ToolStates<'static> {
+fn states_by_hash(
+    rows: &[Row],
+    folder: &Folder,
+    migrations: &[MigrationFile],
+) -> ToolStates<'static> {
     let mut unmatched = Vec::from_iter(rows.iter().map(|row| &row.key));
     let hash = |text: &str| {
         let bytes = digest(&SHA256, text.as_bytes());
@@ -517,7 +520,7 @@ fn by_hash(rows: &[Row], folder: &Folder, migrations: &[MigrationFile]) -> ToolS
 }
 
 /// Whether another tool's key for a migration is this file's name or version.
-fn names(key: &str, file: &FileName) -> bool {
+fn key_matches_file(key: &str, file: &FileName) -> bool {
     if let Some(rest) = file.path.strip_prefix(key).filter(|_| !key.is_empty())
         && (rest.is_empty() || rest.starts_with('/') || rest.eq_ignore_ascii_case(".sql"))
     {

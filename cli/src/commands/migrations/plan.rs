@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{bail, ensure};
 use tidemark_migrations::file_name::{FileName, Kind};
 use tidemark_migrations::folder::Folder;
-use tidemark_migrations::layout::{CHECKSUM_SIGN, Layout, MigrationFile};
+use tidemark_migrations::layout::{CHECKSUM_SEPARATOR, Layout, MigrationFile};
 use tidemark_migrations::second_folder::{self, SharedNames};
 
 use super::changed_files::{self, ChangedFile};
@@ -24,7 +24,7 @@ pub(super) struct Plan {
     pub(super) checksums: Checksums,
     pub(super) changed: Vec<ChangedFile>,
     /// The applied files that differ only in the line endings inside strings. They do not block `apply`.
-    pub(super) other_line_ends: Vec<ChangedFile>,
+    pub(super) line_end_changes: Vec<ChangedFile>,
     /// The recorded names that match files of another folder, which may use the same table.
     shared: SharedNames,
     other_tools: Vec<Table>,
@@ -36,8 +36,8 @@ impl Plan {
     pub(super) async fn read(folder: Folder, ledger: &Ledger) -> anyhow::Result<Self> {
         folder.require()?;
         let entries = ledger.read().await?;
-        let mut shared = second_folder::records(&folder, &names(entries.as_deref()))?;
-        if !shared.is_empty() && !ledger.is_the_only_one().await? {
+        let mut shared = second_folder::find_shared_names(&folder, &names(entries.as_deref()))?;
+        if !shared.is_empty() && !ledger.is_only_ledger().await? {
             shared = SharedNames::default();
         }
         let mut other_tools = other_tools::read(ledger, &folder).await?;
@@ -45,8 +45,8 @@ impl Plan {
             true => None,
             false => MissingFiles::find(&folder, &other_tools, &names(entries.as_deref()))?,
         };
-        // Even if the other tools are ignored, a database in which Flyway has run these files is not new.
-        other_tools.retain(|it| it.is_relevant || it.names_a_file);
+        // Keep Flyway's tables even with `--ignore-other-tools`: `Layout` needs them to decide whether a baseline runs.
+        other_tools.retain(|it| it.is_relevant || it.matches_folder);
         let mut plan = Self::new(folder, entries, shared, other_tools)?;
         plan.other_tools.retain(|_| !ledger.ignores_other_tools);
         plan.missing_files = missing_files;
@@ -54,7 +54,7 @@ impl Plan {
             plan.checksums = checksums::read(ledger).await?;
         }
         let differing = changed_files::find(&plan)?.into_iter();
-        (plan.other_line_ends, plan.changed) =
+        (plan.line_end_changes, plan.changed) =
             differing.partition::<Vec<_>, _>(|it| it.only_line_ends);
         // If two folders have the name, the checksum may be of the other folder's file. `refuse_clashes` reports that case.
         plan.changed
@@ -127,7 +127,7 @@ impl Plan {
             missing_files: None,
             checksums: None,
             changed: Vec::new(),
-            other_line_ends: Vec::new(),
+            line_end_changes: Vec::new(),
         })
     }
 
@@ -187,7 +187,9 @@ impl Plan {
     }
 
     pub(super) fn has_file(&self, recorded: &str) -> bool {
-        let repeatable = recorded.rsplit_once(CHECKSUM_SIGN).map(|(path, _)| path);
+        let repeatable = recorded
+            .rsplit_once(CHECKSUM_SEPARATOR)
+            .map(|(path, _)| path);
         let is_it = |path: &String| path == recorded || Some(&**path) == repeatable;
         let migrations = self.layout.migrations.iter().flat_map(|it| {
             [&it.file.path, &it.name]
@@ -245,12 +247,12 @@ impl Plan {
         // Skip baselines: they are identified by version, and may all have the same description.
         let pending = self.pending().enumerate();
         for (index, MigrationFile { file, name, .. }) in
-            pending.filter(|(_, it)| !it.is_out_of_reach)
+            pending.filter(|(_, it)| !it.has_version_gap)
         {
-            let Some(old) = missing.iter().find(|old| old.may_have_become(file)) else {
+            let Some(old) = missing.iter().find(|old| old.may_be_renamed_to(file)) else {
                 continue;
             };
-            let alike = self.pending().filter(|it| old.may_have_become(&it.file));
+            let alike = self.pending().filter(|it| old.may_be_renamed_to(&it.file));
             let old = &old.path;
             if edited.contains(&(file.path.as_str(), old.as_str())) {
                 suspects.push(changed_files::describe_renamed(name, old) + ". ");
@@ -274,17 +276,18 @@ impl Plan {
     }
 
     /// Returns the migrations' states according to another tool's table, as if those in `also` were recorded too.
-    pub(super) fn listed_by_others(
+    pub(super) fn other_tool_states(
         &self,
         also: &[&MigrationFile],
     ) -> anyhow::Result<Option<ToolStates<'_>>> {
         let mut recorded = names(self.entries.as_deref());
         recorded.extend(also.iter().map(|it| &*it.name));
         let migrations = &self.layout.migrations;
-        let listed = other_tools::listed(&self.other_tools, &self.folder, migrations, &recorded)?;
+        let listed =
+            other_tools::find_states(&self.other_tools, &self.folder, migrations, &recorded)?;
         let missing = self.missing_files.as_ref();
         let Some(MissingFiles { table, reason, .. }) =
-            missing.filter(|it| it.still_matter(&recorded))
+            missing.filter(|it| it.block_pending_files(&recorded))
         else {
             return Ok(listed);
         };
@@ -292,7 +295,7 @@ impl Plan {
         let mut listed = listed.unwrap_or(ToolStates { table, states });
         for (migration, state) in migrations.iter().zip(&mut listed.states) {
             let is_repeatable = migration.file.kind == Kind::Flyway('R');
-            if *state == State::NotApplied && !migration.is_out_of_reach && !is_repeatable {
+            if *state == State::NotApplied && !migration.has_version_gap && !is_repeatable {
                 *state = State::InDoubt(reason.clone());
             }
         }
@@ -305,7 +308,7 @@ impl Plan {
         ledger: &Ledger,
         runs_doubtful: bool,
     ) -> anyhow::Result<()> {
-        let Some(ToolStates { table, states }) = self.listed_by_others(&[])? else {
+        let Some(ToolStates { table, states }) = self.other_tool_states(&[])? else {
             return Ok(());
         };
         let all = self.layout.migrations.iter().zip(&states);
@@ -363,7 +366,7 @@ mod tests {
             name: (*name).to_owned(),
             applied_at: String::new(),
         });
-        let shared = second_folder::records(&folder, &recorded).unwrap();
+        let shared = second_folder::find_shared_names(&folder, &recorded).unwrap();
         Plan::new(folder, Some(entries.collect()), shared, Vec::new()).unwrap()
     }
 

@@ -47,7 +47,7 @@ pub(super) async fn run(
     if !migrations.is_empty() {
         // Keep the database's name as the prefix, so that a token for a pattern such as `shop*` covers the branch.
         let stem = format!("{}-try", stem(database));
-        let tried = on_branch(&stem, migrations, recorded, ledger, &args.target).await;
+        let tried = try_on_branch(&stem, migrations, recorded, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }
@@ -74,7 +74,7 @@ pub(super) fn stem(name: &str) -> &str {
 }
 
 /// Makes a branch whose name begins with `stem`, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
-pub(super) async fn on_branch(
+pub(super) async fn try_on_branch(
     stem: &str,
     migrations: &[Migration],
     recorded: BTreeSet<String>,
@@ -86,20 +86,21 @@ pub(super) async fn on_branch(
     // Ctrl-C does not end this wait, because the branch could then appear after its deletion.
     let branch = client.branch_database(&ledger.uuid, &name, None);
     let context = || format!("create the branch {name}");
-    let changes = match progress::during("creating a branch", branch).await {
+    let changes = match progress::with_spinner("creating a branch", branch).await {
         Ok(database) => {
             let branch = Ledger {
                 name: database.name,
                 uuid: database.uuid,
                 ..ledger.clone()
             };
-            let tried = stop.run_until_cancelled(compare(migrations, recorded, &branch, target));
+            let tried =
+                stop.run_until_cancelled(apply_and_diff(migrations, recorded, &branch, target));
             tried.await.unwrap_or_else(|| Err(Interrupted.into()))
         }
         Err(error) if error.may_have_happened() => Err(error).with_context(context),
         Err(error) => return Err(error).with_context(context),
     };
-    match progress::during("deleting the branch", client.delete_database(&name)).await {
+    match progress::with_spinner("deleting the branch", client.delete_database(&name)).await {
         Err(error) if error.kind() != Some(FailureKind::NoDatabase) => {
             let delete = target.nodes().command_line(&["db", "delete", &name]);
             note!("the branch may be left; to delete it:\n  {delete}");
@@ -109,7 +110,7 @@ pub(super) async fn on_branch(
     }
 }
 
-async fn compare(
+async fn apply_and_diff(
     migrations: &[Migration],
     mut recorded: BTreeSet<String>,
     branch: &Ledger,
@@ -118,7 +119,8 @@ async fn compare(
     let uuid = &branch.uuid;
     // This request waits until the branch is copied.
     let slow_client = target.client(tidemark_protocol::contract::DEADLINE_MAX)?;
-    let before = progress::during("copying the database", slow_client.current_bookmark(uuid)).await;
+    let before =
+        progress::with_spinner("copying the database", slow_client.current_bookmark(uuid)).await;
     let before = before.with_context(|| format!("read the branch {}", branch.name))?;
     for (index, migration) in migrations.iter().enumerate() {
         let applied = migration.apply(branch, target, &mut recorded, &migrations[index + 1..]);
@@ -128,7 +130,7 @@ async fn compare(
         );
     }
     let preview = slow_client.preview_restore(uuid, Past::Bookmark(before));
-    let differences = progress::during("comparing", preview).await;
+    let differences = progress::with_spinner("comparing", preview).await;
     let mut differences = differences.context("the migrations ran, but the comparison failed")?;
     let own_tables = [branch.table.clone(), checksums::table(&branch.table)];
     differences.retain(|it| {
@@ -174,5 +176,5 @@ pub(super) fn show(changes: Vec<Change>) -> String {
         });
         table.add_row(names.into_iter().chain(rows));
     }
-    output::fitted(table)
+    output::render_table(table)
 }

@@ -1,12 +1,11 @@
-//! `migrations undo` restores the state before a migration, but only if that loses no write.
+//! `migrations undo` restores a database to its state before a migration, unless that would lose a later write.
 //!
-//! It goes back through the history until it finds the migration's own transaction. Every later one must have changed the table of
-//! migrations, as other migrations and their undoing do, and together they must have changed nothing. The leader then restores only
-//! if the present state is still the newest.
+//! It searches the transaction history backwards for the migration. Only other migrations and their undos may follow it, and they
+//! must cancel out. The restore is conditional, so it fails if a write arrives meanwhile.
 //!
-//! A restore can also bring back the migration's row in that table, along with other data. So a transaction counts as the migration's
-//! own only if it had begun by the second in the row's `applied_at`, and no earlier state has that row. An undo waits for that second
-//! to end, so that the next run of the file gets a different row.
+//! The migration's transaction is the one that inserted its row into the migrations table. A restore can insert that row too, so two
+//! more checks apply: the transaction began no later than the row's `applied_at`, and no earlier state has the row. `applied_at` has
+//! whole seconds, so an undo waits for that second to end, and a rerun gets a different timestamp.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -18,7 +17,7 @@ use tidemark_client::{Bookmark, Error, FailureKind, HistoryEntry, HistoryQuery, 
 use tidemark_migrations::folder::Folder;
 use tidemark_protocol::Seq;
 
-use super::apply::{PLANS_MAX, keeps_changing};
+use super::apply::{PLAN_ATTEMPTS_MAX, contention_error};
 use super::ledger::{Entry, Ledger};
 use crate::terminal;
 
@@ -67,7 +66,7 @@ pub(super) async fn run(
 /// Undoes a migration. Returns `false` if the database does not have it.
 pub(super) async fn undo(ledger: &Ledger, name: &str) -> anyhow::Result<bool> {
     let (client, uuid) = (&ledger.client, &ledger.uuid);
-    for _ in 0..PLANS_MAX {
+    for _ in 0..PLAN_ATTEMPTS_MAX {
         let present = client.current_bookmark(uuid).await?;
         let entries = ledger.read().await?.unwrap_or_default();
         let Some(entry) = entries.iter().find(|it| it.name == name) else {
@@ -106,7 +105,7 @@ pub(super) async fn undo(ledger: &Ledger, name: &str) -> anyhow::Result<bool> {
             Err(error) => return Err(error.into()),
         }
     }
-    Err(keeps_changing(&ledger.table))
+    Err(contention_error(&ledger.table))
 }
 
 /// Finds the transaction that has applied a migration. Fails if anything but migrations and their undoing came after it.
@@ -130,7 +129,7 @@ async fn find_transaction(
         let history = ledger.client.database_history(&ledger.uuid, query).await?;
         let (mut after, mut own, is_whole) =
             (records_at(present).await?, None, history.len() < limit);
-        // Skip a database's first transaction: after an undelete it repeats the old state, and in a copy it brings data too.
+        // Skip a database's first transaction: it may hold data from an undelete or a copy, which an undo would lose.
         for transaction in history
             .into_iter()
             .filter(|it| it.previous_bookmark.claimed().seq != Seq::ZERO)

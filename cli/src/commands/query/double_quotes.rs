@@ -1,6 +1,6 @@
-//! Distinguishes a missing column from a string in double quotes. SQLite takes both for strings, which gives wrong rows without an error.
+//! Detects missing columns in a query on many databases. SQLite silently treats an unknown double-quoted name as a string literal.
 //!
-//! A word is a missing column if another database has that column, or if the query would be pointless with a string in its place.
+//! Such a name is reported as a missing column if another database has the column, or if a string would make no sense in its place.
 
 use std::collections::BTreeSet;
 

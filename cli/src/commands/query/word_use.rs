@@ -1,7 +1,7 @@
-//! Decides whether a query would be pointless if a double-quoted word in it were a string.
+//! Guesses whether a double-quoted word in a query was meant as a column name rather than as a string literal.
 //!
-//! The word's value is followed outwards, through parentheses, casts and conditional expressions, to the place that uses it. A string is
-//! pointless where a number is needed, and where the value should differ between rows.
+//! It walks outwards from the word, through parentheses, casts and conditionals, to the expression that uses the value. A column was
+//! meant if that expression needs a number, as in `sum("x")`, or a value that varies by row, as in `ORDER BY "x"`.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ const OPENERS: [&str; 13] = [
     "(", ",", "AND", "BY", "DISTINCT", "ELSE", "HAVING", "ON", "OR", "SELECT", "THEN", "WHEN",
     "WHERE",
 ];
-/// Such an expression ends before each of these tokens.
+/// An operand of AND, or a whole expression, ends before each of these tokens.
 const CLOSERS: [&str; 19] = [
     ")", ",", ";", "AND", "AS", "ASC", "DESC", "ELSE", "END", "FROM", "GROUP", "HAVING", "LIMIT",
     "OR", "ORDER", "THEN", "UNION", "WHEN", "WHERE",
@@ -30,19 +30,14 @@ pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
     (1..tokens.len())
         .filter(|at| tokens[*at].text.starts_with('"') && unquoted(tokens[*at].text) == word)
         .any(|at| {
-            // With `SELECT "pro" AS "pro" … ORDER BY "pro"`, the string is only one of the word's uses.
+            // After `AS "pro"`, a later `"pro"` may refer to that alias, so it is no evidence of a missing column.
             has_alias |= tokens[at - 1].is("AS");
-            is_string_pointless(&tokens, at..at + 1, word, has_alias)
+            needs_column(&tokens, at..at + 1, word, has_alias)
         })
 }
 
-fn is_string_pointless(
-    tokens: &[Token<'_>],
-    mut span: Range<usize>,
-    word: &str,
-    has_alias: bool,
-) -> bool {
-    // SQLite computes with the number that a string begins with.
+fn needs_column(tokens: &[Token<'_>], mut span: Range<usize>, word: &str, has_alias: bool) -> bool {
+    // A word such as "12" is a valid string in arithmetic, because SQLite converts it to a number.
     let is_name = word.starts_with(|it: char| it.is_alphabetic() || it == '_');
     // Whether the expression in `span` has no other value than the word.
     let mut is_constant = true;

@@ -31,10 +31,10 @@ pub(super) fn compile(
     definition: &Definition,
 ) -> Result<Compiled, Diagnostic> {
     let tables = schema
-        .texts("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
+        .query_strings("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
         .map_err(|it| (definition.line, it))?;
     let triggers = schema
-        .texts("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
+        .query_strings("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
         .map_err(|it| (definition.line, it))?;
     let (mut columns, mut warnings) = (Columns::default(), Vec::new());
     for step in &definition.steps {
@@ -63,7 +63,7 @@ pub(super) fn compile(
             }
         }
         let plan = schema
-            .texts(&format!("EXPLAIN QUERY PLAN {}", step.sql))
+            .query_strings(&format!("EXPLAIN QUERY PLAN {}", step.sql))
             .map_err(failed)?;
         let details = Vec::from_iter(plan.iter().filter_map(|row| row.last()));
         for scan in details.iter().filter_map(|it| it.strip_prefix("SCAN ")) {

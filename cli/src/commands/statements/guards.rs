@@ -1,4 +1,5 @@
-//! Keeps a `require` that cannot fail from being released. One that a database already has only gets a warning.
+//! Checks the guards (`-- require:` access checks) of named statements. A guard that can never fail admits every user, so it blocks
+//! the migration, unless the database already has it.
 
 use anyhow::{Context as _, ensure};
 use tidemark_apps::{Definition, GuardFlaw, VIEW, parse_statements};
@@ -8,7 +9,7 @@ use tidemark_protocol::sql::{tokens, unquoted};
 use crate::commands::migrations::LocalSchema;
 use crate::terminal::note;
 
-/// A `require` with a flaw.
+/// A `-- require:` access check of a named statement that may not work as intended.
 #[derive(Debug, derive_more::Display)]
 #[display("{name}: `-- require: {word}` {flaw}")]
 pub(crate) struct FlawedGuard {
@@ -26,8 +27,8 @@ impl FlawedGuard {
         definitions: &[Definition],
         schema: Option<&mut LocalSchema>,
     ) -> anyhow::Result<Vec<Self>> {
-        let views =
-            schema.map(|it| it.texts("SELECT name, sql FROM sqlite_schema WHERE type = 'view'"));
+        let views = schema
+            .map(|it| it.query_strings("SELECT name, sql FROM sqlite_schema WHERE type = 'view'"));
         let views = views
             .transpose()
             .map_err(anyhow::Error::msg)?

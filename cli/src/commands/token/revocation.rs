@@ -10,7 +10,7 @@ use tidemark_gateway::Claims;
 use tidemark_protocol::node::RevokedToken;
 
 use crate::access::{TokenArgs, explain};
-use crate::output::{blank_table, fitted};
+use crate::output::{blank_table, render_table};
 use crate::terminal::note;
 
 #[derive(clap::Args, Debug)]
@@ -59,7 +59,7 @@ impl NodeArgs {
 
 /// Revokes a token on all nodes. Returns the text to print.
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
-    let token = identify(&args.revoked)?;
+    let token = parse_revoked_token(&args.revoked)?;
     let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
     let RevokedToken { id, .. } = args.node.send(revoke).await?;
     Ok(format!("token {id} is revoked\n"))
@@ -79,11 +79,11 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
         let expires = expires.map(|time| humantime::format_rfc3339_seconds(time).to_string());
         table.add_row([id, expires.unwrap_or_default()]);
     }
-    Ok(fitted(table) + "\n")
+    Ok(render_table(table) + "\n")
 }
 
 /// Returns the revocation of a token that is given whole or by its identifier.
-fn identify(text: &str) -> anyhow::Result<RevokedToken> {
+fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
     let parts: Vec<_> = text.trim().split('.').collect();
     let [_, claims, _] = parts[..] else {
         return Ok(RevokedToken {
@@ -94,7 +94,7 @@ fn identify(text: &str) -> anyhow::Result<RevokedToken> {
     let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok();
     let claims = claims.and_then(|claims| {
         let mut claims: serde_json::Map<_, _> = serde_json::from_slice(&claims).ok()?;
-        // Skip the rights claim, so that a token can be revoked even if its rights do not parse.
+        // Drop the claim with the permissions, so that a token can be revoked even if that claim is malformed.
         claims.remove("tidemark");
         serde_json::from_value::<Claims>(claims.into()).ok()
     });
@@ -126,11 +126,16 @@ mod tests {
             id: "0123".to_owned(),
             expires,
         };
-        assert_eq!(identify("0123\n").unwrap(), known(None));
-        assert_eq!(identify(&key.sign(&claims)).unwrap(), known(Some(7)));
+        assert_eq!(parse_revoked_token("0123\n").unwrap(), known(None));
+        assert_eq!(
+            parse_revoked_token(&key.sign(&claims)).unwrap(),
+            known(Some(7))
+        );
         claims.jti = None;
-        let nameless = identify(&key.sign(&claims)).unwrap_err().to_string();
+        let nameless = parse_revoked_token(&key.sign(&claims))
+            .unwrap_err()
+            .to_string();
         assert!(nameless.contains("jti"), "{nameless}");
-        assert!(identify("a.b.c").is_err());
+        assert!(parse_revoked_token("a.b.c").is_err());
     }
 }

@@ -23,13 +23,13 @@ use crate::terminal::{self, note};
 
 const STDOUT: &str = "/dev/stdout";
 /// File extensions of unsupported formats, which are refused. Any other unknown extension gets SQL.
-const OTHER_FORMATS: [&str; 31] = [
+const UNSUPPORTED_FORMATS: [&str; 31] = [
     "xlsx", "xls", "xlsm", "xlsb", "ods", "numbers", "parquet", "arrow", "feather", "avro", "orc",
     "duckdb", "mdb", "accdb", "dbf", "xml", "html", "htm", "md", "markdown", "yaml", "yml", "toml",
     "pdf", "docx", "psv", "geojson", "bson", "pkl", "sav", "dta",
 ];
 /// File extensions of unsupported archive and compression formats.
-const OTHER_ARCHIVES: [&str; 10] = [
+const UNSUPPORTED_ARCHIVES: [&str; 10] = [
     "zip", "tar", "tgz", "7z", "rar", "xz", "bz2", "lz4", "lzma", "br",
 ];
 
@@ -116,10 +116,10 @@ impl Destination {
             .unwrap_or_default()
             .to_string_lossy()
             .to_ascii_lowercase();
-        if OTHER_ARCHIVES.contains(&&*ending) {
+        if UNSUPPORTED_ARCHIVES.contains(&&*ending) {
             bail!("an export cannot write .{ending}: to compress it, end the name in .gz or .zst");
         }
-        if self.format.is_none() && OTHER_FORMATS.contains(&&*ending) {
+        if self.format.is_none() && UNSUPPORTED_FORMATS.contains(&&*ending) {
             bail!(
                 "an export cannot write .{ending}: end the name in .sql, .sqlite, .csv, .tsv, .json or .jsonl. Spreadsheets \
                  open .csv"
@@ -152,7 +152,7 @@ impl Destination {
 
 /// Runs `tidemark export`.
 pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
-    args.target.prefer(args.name);
+    args.target.override_database(args.name);
     let endpoint = args.target.connect(false).await?;
     export_to(args.destination, &endpoint).await
 }

@@ -45,7 +45,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
             !name.contains(['.', '/']),
             "'{name}' is not the name of a database. An import takes one file: tidemark import DATABASE FILE"
         );
-        args.target.prefer(Some(name));
+        args.target.override_database(Some(name));
     }
     ensure!(
         !args.create || args.target.database().is_some(),
@@ -96,7 +96,7 @@ async fn import_as(
         .bind(args.table())
         .all::<ColumnRow>();
     let mut known = match columns.await {
-        // A broken view has the target table's name. That matters only for CSV and JSON, whose import then fails on the name.
+        // The table name belongs to a broken view. Ignore that here: an import that needs the table fails later.
         Err(error) if error.kind() == Some(FailureKind::Sql) => None,
         columns => Table::of(columns.context("read the schema")?.rows),
     };

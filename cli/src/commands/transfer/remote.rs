@@ -1,7 +1,7 @@
-//! Drives an import or an export to its end, with retries and progress bars.
+//! Runs an import or an export against the cluster, with retries and progress bars.
 //!
-//! All tries of an import share one request id, so it counts once. If the leader dies, the uploaded file is lost. It is then sent
-//! to the next leader, within [`RESTART_WINDOW`].
+//! If the leader fails during an import, the uploaded file is lost, and is uploaded again to the next leader within
+//! [`RESTART_WINDOW`]. All attempts use the same request id, so the import is applied at most once.
 
 use std::path::Path;
 use std::pin::pin;
@@ -27,21 +27,20 @@ use crate::progress::Progress;
 use crate::terminal::note;
 
 /// How long a node may take to accept a connection.
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
-/// How long an answer may take; a node holds a poll for one second. An upload or download fails after this long without progress.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a response, and for an upload or download that makes no progress.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the nodes may be busy or without a leader before the command fails.
-const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an export waits for a leader before it takes a node's own copy: longer than an election.
-const OUTAGE_WAIT: Duration = Duration::from_secs(3);
-/// How long after its first attempt an import may be restarted. It may then run for ten minutes, and a node keeps the request id for
-/// fifteen, so a later restart could be applied twice.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long after its first attempt an import may be restarted. Nodes deduplicate a request id for 15 minutes, and an import may run
+/// for 10, so a later restart could be applied twice.
 const RESTART_WINDOW: Duration = Duration::from_secs(4 * 60);
 const TOO_LATE: &str = "it is too late to try the import again";
 /// The maximum number of attempts to upload a file.
 const UPLOADS_MAX: u32 = 4;
-/// Pause before another try.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A database at one of several nodes.
 pub(super) struct Remote {
@@ -87,7 +86,7 @@ struct Attempts {
     first: OnceLock<AttemptTime>,
 }
 
-/// The time at which a node was asked to run a file. It has two clocks, since the monotonic one stops while the machine sleeps.
+/// When an import attempt was sent. The wall clock is kept too, because the monotonic clock stops during system sleep.
 #[derive(Clone, Copy)]
 struct AttemptTime {
     at: Instant,
@@ -114,9 +113,9 @@ impl AttemptTime {
 impl Remote {
     pub(super) fn new(urls: &[String], access: &Access, database: &str) -> anyhow::Result<Self> {
         let node = |url: &String| {
-            let builder = access.client(url).connect_wait(CONNECT_WAIT);
+            let builder = access.client(url).connect_wait(CONNECT_TIMEOUT);
             builder
-                .build_for_node(ANSWER_WAIT)
+                .build_for_node(RESPONSE_TIMEOUT)
                 .with_context(|| format!("--url {url}"))
         };
         Ok(Self {
@@ -170,7 +169,7 @@ impl Remote {
                 Some(JobStatus::Active) | None => {}
             }
             let again = async {
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 self.begin_import(script, tries).await
             };
             let again = timeout_at(first + RESTART_WINDOW, again).await;
@@ -199,7 +198,7 @@ impl Remote {
             match upload(node, link, script).await {
                 Ok(()) => break report,
                 Err(error) if error.is::<UploadAborted>() && uploads < UPLOADS_MAX => {
-                    sleep(PAUSE).await
+                    sleep(RETRY_DELAY).await
                 }
                 Err(error) => return Err(error),
             }
@@ -249,8 +248,8 @@ impl Remote {
         .await
     }
 
-    /// Writes the database into a file, as SQL of one state. That is the leader's, unless no leader can be reached and `wanted`
-    /// allows a node's own copy: then it returns the bookmark of the state that was written.
+    /// Downloads a consistent SQL dump of the database into a file. If no leader is reachable and `wanted` allows it, the dump comes
+    /// from a node's local, possibly stale copy. Only in that case is its bookmark returned.
     pub(super) async fn export(
         &self,
         options: &DumpOptions,
@@ -260,9 +259,9 @@ impl Remote {
     ) -> anyhow::Result<Option<Bookmark>> {
         let bar = Progress::spinner("exporting");
         let (database, start) = (&self.database, ExportRequest::Start(options));
-        let outage_wait = (wanted == ExportState::Any).then_some(OUTAGE_WAIT);
+        let leader_timeout = (wanted == ExportState::Any).then_some(LEADER_TIMEOUT);
         let begin = |from| {
-            send(&self.nodes, outage_wait, move |node| {
+            send(&self.nodes, leader_timeout, move |node| {
                 node.export(database, start, from, request)
             })
         };
@@ -325,11 +324,11 @@ impl Remote {
 
 /// Sends a request to one node after the other, until one answers it. Returns the report and that node.
 ///
-/// Every request of an import or export may be repeated. With `outage_wait`, this fails with [`NoLeader`] once the nodes have
+/// Every request of an import or export may be repeated. With `leader_timeout`, this fails with [`NoLeader`] once the nodes have
 /// reached no leader for that long.
 async fn send<'n, F: Future<Output = Result<JobReport, NodeError>>>(
     nodes: &'n [NodeClient],
-    outage_wait: Option<Duration>,
+    leader_timeout: Option<Duration>,
     request: impl Fn(&'n NodeClient) -> F,
 ) -> anyhow::Result<(JobReport, &'n NodeClient)> {
     let begun = Instant::now();
@@ -352,13 +351,13 @@ async fn send<'n, F: Future<Output = Result<JobReport, NodeError>>>(
                 Err(error) => return Err(error.into()),
             };
         }
-        if is_outage && outage_wait.is_some_and(|wait| begun.elapsed() >= wait) {
+        if is_outage && leader_timeout.is_some_and(|wait| begun.elapsed() >= wait) {
             return Err(failure.context(NoLeader));
         }
-        if begun.elapsed() >= RETRY_WAIT_MAX {
+        if begun.elapsed() >= RETRY_TIMEOUT {
             return Err(failure);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -420,12 +419,12 @@ async fn with_stall_timeout(
     let mut transfer = pin!(transfer);
     let ended = loop {
         let before = bar.position();
-        match timeout(ANSWER_WAIT, &mut transfer).await {
+        match timeout(RESPONSE_TIMEOUT, &mut transfer).await {
             Ok(ended) => break ended,
             Err(_) if bar.position() > before => {}
             Err(_) => {
                 break Err(anyhow!(
-                    "the file stood still for {ANSWER_WAIT:?} at byte {before}"
+                    "the file stood still for {RESPONSE_TIMEOUT:?} at byte {before}"
                 ));
             }
         }

@@ -41,7 +41,7 @@ pub(super) async fn assign(
         if nodes.iter().any(leads) {
             continue;
         }
-        match leader(cell.id, map, access).await {
+        match find_leader(cell.id, map, access).await {
             Ok(leader) => {
                 // Replace the node's old entry: it may have become the leader since the first request.
                 nodes.retain(|known| known.id() != leader.id());
@@ -57,7 +57,7 @@ pub(super) async fn assign(
 }
 
 /// Finds a cell's leader by trying its voters. The cluster map lacks the leader of a cell that was slow to respond.
-async fn leader(cell: CellId, map: &ClusterMap, access: &Access) -> anyhow::Result<Node> {
+async fn find_leader(cell: CellId, map: &ClusterMap, access: &Access) -> anyhow::Result<Node> {
     let mut voters = Vec::from_iter(&map.nodes);
     voters.retain(|it| it.role == Role::Primary && it.cells == [cell]);
     voters.sort_by_key(|it| !it.leading);

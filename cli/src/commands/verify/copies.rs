@@ -13,7 +13,7 @@ pub(crate) enum Copy {
     /// The node is a replica, and the database is not replicated, or not to its region.
     NotReplicated,
     /// The node need not have a copy: it is in another cell, or is a replica that only fetches copies on demand.
-    NotHeld,
+    NotRequired,
     /// The node reports that its copy is corrupt, and does not serve it.
     Damaged(String),
     /// The node reports this position, but its pages were not read.
@@ -43,7 +43,7 @@ impl Copy {
             Self::Verified(verification) => Some(verification.position),
             Self::Missing
             | Self::NotReplicated
-            | Self::NotHeld
+            | Self::NotRequired
             | Self::Damaged(_)
             | Self::Unread(_) => None,
         }
@@ -51,7 +51,7 @@ impl Copy {
 }
 
 /// Judges the copies of one database.
-pub(crate) fn judge(copies: &[Copy]) -> Verdict {
+pub(crate) fn compare_copies(copies: &[Copy]) -> Verdict {
     let torn = |copy: &Copy| matches!(copy, Copy::Verified(found) if !found.intact);
     if copies.iter().any(torn) || have_diverged(copies) {
         return Verdict::Differ;
@@ -59,7 +59,7 @@ pub(crate) fn judge(copies: &[Copy]) -> Verdict {
     let mut verified = Vec::new();
     for copy in copies {
         match copy {
-            Copy::NotReplicated | Copy::NotHeld => {}
+            Copy::NotReplicated | Copy::NotRequired => {}
             Copy::Verified(verification) => verified.push(verification.position),
             Copy::Missing | Copy::Damaged(_) | Copy::Claimed(_) | Copy::Unread(_) => {
                 return Verdict::Undecided;
@@ -78,7 +78,7 @@ pub(crate) fn all_at_one_position(copies: &[Copy]) -> bool {
     let mut first = None;
     copies
         .iter()
-        .filter(|copy| !matches!(copy, Copy::NotReplicated | Copy::NotHeld))
+        .filter(|copy| !matches!(copy, Copy::NotReplicated | Copy::NotRequired))
         .all(|copy| {
             let position = copy.position();
             position.is_some() && *first.get_or_insert(position) == position
@@ -123,25 +123,25 @@ mod tests {
     #[test]
     fn intact_copies_at_one_position_agree() {
         assert_eq!(
-            judge(&[read(at(3, 7), 7), read(at(3, 7), 7)]),
+            compare_copies(&[read(at(3, 7), 7), read(at(3, 7), 7)]),
             Verdict::Agree
         );
         assert_eq!(
-            judge(&[read(at(3, 7), 7), Copy::NotReplicated]),
+            compare_copies(&[read(at(3, 7), 7), Copy::NotReplicated]),
             Verdict::Agree
         );
     }
 
     #[test]
     fn torn_copy_differs_even_from_itself() {
-        assert_eq!(judge(&[read(at(3, 7), 8)]), Verdict::Differ);
+        assert_eq!(compare_copies(&[read(at(3, 7), 8)]), Verdict::Differ);
     }
 
     /// Split brain shows before any page is read.
     #[test]
     fn equal_age_with_other_content_differs() {
         let copies = [Copy::Claimed(at(3, 7)), Copy::Claimed(at(3, 8))];
-        assert_eq!(judge(&copies), Verdict::Differ);
+        assert_eq!(compare_copies(&copies), Verdict::Differ);
         assert!(!all_at_one_position(&copies));
     }
 
@@ -156,7 +156,7 @@ mod tests {
             Copy::Unread("timeout".to_owned()),
         ] {
             assert_eq!(
-                judge(&[read(at(3, 7), 7), other.clone()]),
+                compare_copies(&[read(at(3, 7), 7), other.clone()]),
                 Verdict::Undecided,
                 "{other:?}"
             );

@@ -7,7 +7,7 @@ use tidemark_convert::counted;
 use tidemark_engine::Severity;
 use tidemark_recovery::verify::NodeInspection;
 
-use crate::output::{blank_table, fitted};
+use crate::output::{blank_table, render_table};
 use crate::terminal;
 
 pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
@@ -36,7 +36,7 @@ pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
             .to_owned(),
         ]);
     }
-    writeln!(out, "{}", fitted(table))?;
+    writeln!(out, "{}", render_table(table))?;
     for line in &seen.local_ids {
         writeln!(out, "{line}")?;
     }

@@ -12,9 +12,9 @@ use crate::access::Access;
 /// The delay before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// How long a member may take to accept a connection.
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one answer may take. This is longer than the leader's own deadline.
-const ANSWER_WAIT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The leader of a cell, found by way of its members.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl Leader {
     }
 
     fn client(&self, url: &str) -> Result<NodeClient, tidemark_client::Error> {
-        let builder = self.access.client(url).connect_wait(CONNECT_WAIT);
-        builder.build_for_node(ANSWER_WAIT)
+        let builder = self.access.client(url).connect_wait(CONNECT_TIMEOUT);
+        builder.build_for_node(RESPONSE_TIMEOUT)
     }
 }

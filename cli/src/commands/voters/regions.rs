@@ -16,9 +16,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// The lines below the table of members.
 pub(super) fn remarks(cell: &CellStatus) -> Vec<String> {
     let voters: Vec<_> = cell.members.iter().filter(|member| member.voter).collect();
-    let mut lines = losses(cell, &voters);
-    lines.extend(distances(cell, &voters));
-    lines.extend(lead_in(&voters));
+    let mut lines = region_loss_lines(cell, &voters);
+    lines.extend(latency_warnings(cell, &voters));
+    lines.extend(leader_region_line(&voters));
     for member in &cell.members {
         lines.extend(member.outside.iter().map(|jurisdiction| {
             format!(
@@ -30,8 +30,8 @@ pub(super) fn remarks(cell: &CellStatus) -> Vec<String> {
     lines
 }
 
-/// For each region, whether a majority is left without it.
-fn losses(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
+/// Returns one line per region, stating whether the cell would keep a quorum if that region failed.
+fn region_loss_lines(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
     if let Some(unknown) = voters.iter().find(|voter| voter.region.is_none()) {
         let node = short(unknown.node);
         return vec![format!(
@@ -40,7 +40,7 @@ fn losses(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
     }
     let is_down = |voter: &CellMember| {
         let silent = voter.silent_ms.map(Duration::from_millis);
-        // Only the leader's status has `behind`. In that status, a voter that has never responded counts as down too.
+        // Only the leader reports `behind`. It contacts all voters, so in its status one that never responded is down.
         let seen_by_leader = voters.iter().any(|voter| voter.behind.is_some());
         cell.leader != Some(voter.node)
             && silent.map_or(seen_by_leader, |silent| silent >= DOWN_AFTER)
@@ -74,7 +74,7 @@ fn regions<'a>(voters: &[&'a CellMember]) -> BTreeSet<&'a Region> {
 }
 
 /// A warning for each pair of voters that are too far apart.
-fn distances(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
+fn latency_warnings(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
     let votes = |node: NodeId| voters.iter().any(|voter| voter.node == node);
     let mut pairs = BTreeMap::new();
     for trip in cell
@@ -99,7 +99,7 @@ fn distances(cell: &CellStatus, voters: &[&CellMember]) -> Vec<String> {
 }
 
 /// Returns a line about the preferred leader region (`lead-in`), if any voter sets it.
-fn lead_in(voters: &[&CellMember]) -> Option<String> {
+fn leader_region_line(voters: &[&CellMember]) -> Option<String> {
     let preferred: BTreeSet<_> = voters
         .iter()
         .filter_map(|voter| voter.lead_in.as_ref())

@@ -1,4 +1,4 @@
-//! A cell as a table.
+//! Formats a cell's members as the table that `tidemark voters status` prints.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellMember, CellStatus};
 
 use super::{regions, short};
-use crate::output::{blank_table, fitted};
+use crate::output::{blank_table, render_table};
 
-/// The time since a member's last response is shown once it reaches this, which is several heartbeats.
-const SILENCE_SHOWN: Duration = Duration::from_secs(1);
+/// A member last seen more recently than this (several heartbeats) is shown as seen "now".
+const RECENT_CONTACT_MAX: Duration = Duration::from_secs(1);
 
 /// Formats a table of the cell's members, followed by the cell's state and warnings.
 pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String {
@@ -24,14 +24,14 @@ pub(super) fn show(cell: &CellStatus, seen_by: NodeId, leading: bool) -> String 
                 .as_ref()
                 .map_or("?".to_owned(), ToString::to_string),
             member.url.clone(),
-            behind(cell, member),
+            lag_text(cell, member),
             last_contact(cell, member),
         ]);
     }
     let number = |index: Option<u64>| index.map_or("none".to_owned(), |index| index.to_string());
     let mut text = format!(
         "{}\nterm {}, committed {}, applied {}, log {} KiB",
-        fitted(table),
+        render_table(table),
         cell.term,
         number(cell.committed),
         number(cell.applied),
@@ -70,7 +70,7 @@ fn role(cell: &CellStatus, member: &CellMember) -> &'static str {
     }
 }
 
-fn behind(cell: &CellStatus, member: &CellMember) -> String {
+fn lag_text(cell: &CellStatus, member: &CellMember) -> String {
     match member.behind {
         _ if cell.leader == Some(member.node) => String::new(),
         Some(0) => "nothing".to_owned(),
@@ -82,7 +82,7 @@ fn behind(cell: &CellStatus, member: &CellMember) -> String {
 fn last_contact(cell: &CellStatus, member: &CellMember) -> String {
     match member.silent_ms.map(Duration::from_millis) {
         _ if cell.leader == Some(member.node) => String::new(),
-        Some(silent) if silent < SILENCE_SHOWN => "now".to_owned(),
+        Some(silent) if silent < RECENT_CONTACT_MAX => "now".to_owned(),
         Some(silent) => format!("{} s ago", silent.as_secs()),
         None => "?".to_owned(),
     }

@@ -14,7 +14,7 @@ use crate::terminal::{self, Out, note};
 
 impl Interpreter {
     /// Prints the results of these statements. `waited` is the time until the response began.
-    pub(super) async fn present(
+    pub(super) async fn print_results(
         &mut self,
         statements: &[&str],
         mut answer: AnswerStream,

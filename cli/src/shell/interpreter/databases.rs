@@ -10,7 +10,7 @@ use crate::shell::command::SessionMode;
 use crate::shell::completion::{Column, Names};
 use crate::terminal::{self, Out, note};
 
-/// Lists tables and their columns for completion, up to a limit. The parameter can add views.
+/// Lists tables and their columns for tab completion. Bind 'view' to include views.
 const COLUMNS: &str = "SELECT s.name, x.name, s.sql LIKE '%WITHOUT%ROWID%' FROM sqlite_schema s, pragma_table_xinfo(s.name) x \
     WHERE s.type IN ('table', ?) AND substr(s.name, 1, 7) <> 'sqlite_' LIMIT 10000";
 
@@ -40,11 +40,11 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) fn opened(&self) -> anyhow::Result<&Open> {
+    pub(super) fn current_db(&self) -> anyhow::Result<&Open> {
         self.open.as_ref().context(NONE_OPEN)
     }
 
-    pub(super) fn opened_mut(&mut self) -> anyhow::Result<&mut Open> {
+    pub(super) fn current_db_mut(&mut self) -> anyhow::Result<&mut Open> {
         self.open.as_mut().context(NONE_OPEN)
     }
 
@@ -106,9 +106,9 @@ impl Interpreter {
 
     /// Creates a branch of the open database, at `at` or else the state being read, and opens it.
     pub(super) async fn branch(&mut self, name: &str, at: Option<Moment>) -> anyhow::Result<()> {
-        let source = self.opened()?.database.name();
+        let source = self.current_db()?.database.name();
         let at = match at {
-            Some(moment) => Some(self.pin(moment).await?),
+            Some(moment) => Some(self.resolve_moment(moment).await?),
             None => self.past,
         };
         self.client.branch_database(source, name, at).await?;
@@ -136,7 +136,7 @@ impl Interpreter {
         Ok(())
     }
 
-    pub(super) async fn drop_if_named(
+    pub(super) async fn drop_if_confirmed(
         &mut self,
         name: &str,
         typed: &str,
@@ -164,7 +164,7 @@ impl Interpreter {
             let row = [&database.name, &database.uuid, &database.created_at];
             table.add_row(row.map(|text| terminal::escape(text)));
         }
-        writeln!(out, "{}", output::fitted(table))?;
+        writeln!(out, "{}", output::render_table(table))?;
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
-use tidemark_convert::{Source, line_end_warning, with_line_feeds};
+use tidemark_convert::{Source, convert_cr_to_lf, line_end_warning};
 use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
 
 use super::{Interpreter, OutputStyle};
@@ -35,14 +35,14 @@ impl Interpreter {
         let bookmark = self
             .unless_interrupted(work, "stopped waiting; the import may still take effect")
             .await?;
-        self.read_from(bookmark);
+        self.restart_session_at(bookmark);
         Ok(())
     }
 
     /// Runs a file of SQL as if it was typed.
     pub(super) async fn read(&mut self, path: &Path, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let sql = text_of(path)?;
-        let sql = with_line_feeds(&sql);
+        let sql = read_sql_file(path)?;
+        let sql = convert_cr_to_lf(&sql);
         TruncationCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
         for warning in cut_off_warning(&sql)
             .into_iter()
@@ -62,7 +62,7 @@ impl Interpreter {
     }
 
     /// Restarts the session at this bookmark, so that later reads see an import or a restore.
-    pub(super) fn read_from(&mut self, bookmark: Option<String>) {
+    pub(super) fn restart_session_at(&mut self, bookmark: Option<String>) {
         let has_session = self
             .open
             .as_ref()
@@ -100,7 +100,7 @@ impl Interpreter {
     }
 
     pub(super) fn endpoint(&self) -> anyhow::Result<Endpoint> {
-        let name = self.opened()?.database.name();
+        let name = self.current_db()?.database.name();
         self.target.endpoint(&self.client, name)
     }
 
@@ -139,7 +139,7 @@ fn parsed_or_help<T>(
 }
 
 /// The SQL of a file, if it is not too long.
-fn text_of(path: &Path) -> anyhow::Result<String> {
+fn read_sql_file(path: &Path) -> anyhow::Result<String> {
     let shown = path.display();
     let size = std::fs::metadata(path)
         .with_context(|| format!("read '{shown}'"))?

@@ -17,7 +17,7 @@ const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
 
 impl Interpreter {
     pub(super) fn bookmark(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let open = self.opened()?;
+        let open = self.current_db()?;
         let Some(session) = &open.session else {
             bail!("there is no session: see .session");
         };
@@ -29,9 +29,11 @@ impl Interpreter {
     }
 
     pub(super) async fn tables(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let result = self.run_internal(self.opened()?.prepare(TABLES)).await?;
+        let result = self
+            .run_internal(self.current_db()?.prepare(TABLES))
+            .await?;
         let table = render::table(Some(&result.columns), &result.rows);
-        writeln!(out, "{}", output::fitted(table))?;
+        writeln!(out, "{}", output::render_table(table))?;
         Ok(())
     }
 
@@ -40,7 +42,7 @@ impl Interpreter {
         name: Option<String>,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        let query = self.opened()?.prepare(SCHEMA).bind(name);
+        let query = self.current_db()?.prepare(SCHEMA).bind(name);
         let schema = self.run_internal(query).await?.typed::<String>()?;
         for sql in schema.rows {
             writeln!(out, "{};", terminal::escape(&sql))?;
@@ -50,7 +52,7 @@ impl Interpreter {
 
     pub(super) async fn explain(&mut self, sql: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         let sql = format!("EXPLAIN QUERY PLAN {sql}");
-        let query = self.opened()?.prepare(&sql);
+        let query = self.current_db()?.prepare(&sql);
         let steps = self.run_internal(query).await?.typed::<plan::Step>()?;
         write!(out, "{}", terminal::escape(&plan::tree(&steps.rows)))?;
         Ok(())
@@ -85,7 +87,7 @@ impl Interpreter {
             let damaged = database.damaged.unwrap_or_default();
             table.add_row([name, &database.position.to_string(), &damaged]);
         }
-        writeln!(out, "{}", output::fitted(table))?;
+        writeln!(out, "{}", output::render_table(table))?;
         if !replicas.is_empty() {
             let mut table = output::blank_table();
             table.set_header(["replica", "region", "databases", "behind", "confirm lag"]);
@@ -98,7 +100,7 @@ impl Interpreter {
                     format!("{} ms", replica.confirm_lag_ms),
                 ]);
             }
-            writeln!(out, "{}", output::fitted(table))?;
+            writeln!(out, "{}", output::render_table(table))?;
         }
         Ok(())
     }

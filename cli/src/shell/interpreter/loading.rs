@@ -9,18 +9,21 @@ use crate::shell::dump::{self, Dump, Origin};
 use crate::shell::statement_queue::{BYTES_MAX, STATEMENTS_MAX};
 use crate::terminal::Out;
 
-const SPOOLING: &str = "keep the dump in a temporary file";
+const SPOOL_ERROR: &str = "keep the dump in a temporary file";
 
 impl Interpreter {
-    /// Takes a statement that may begin, continue or end a dump.
-    pub(super) async fn watch_for_dump(
+    /// Buffers a statement if it is part of a SQL dump, and otherwise queues it. Loads the dump when it ends.
+    pub(super) async fn buffer_or_queue(
         &mut self,
         statement: &str,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        let follows = std::mem::replace(&mut self.follows_keys_off, dump::is_keys_off(statement));
+        let follows = std::mem::replace(
+            &mut self.follows_keys_off,
+            dump::is_foreign_keys_off(statement),
+        );
         if let Some(dump) = &mut self.loading {
-            let is_taken = dump.take(statement).context(SPOOLING)?;
+            let is_taken = dump.take(statement).context(SPOOL_ERROR)?;
             if !is_taken || dump.is_committed() {
                 self.end_dump(out).await?;
             }
@@ -31,7 +34,7 @@ impl Interpreter {
         if let Some(origin) = Origin::of(statement, follows) {
             self.run_queued(out).await?;
             if !self.in_transaction() {
-                self.loading = Some(Dump::new(origin).context(SPOOLING)?);
+                self.loading = Some(Dump::new(origin).context(SPOOL_ERROR)?);
                 return Ok(());
             }
         }
@@ -48,7 +51,7 @@ impl Interpreter {
             return self.replay(&mut dump, out).await;
         }
         let endpoint = self.endpoint()?;
-        let work = transfer::import_sql(dump.path().context(SPOOLING)?, "the dump", &endpoint);
+        let work = transfer::import_sql(dump.path().context(SPOOL_ERROR)?, "the dump", &endpoint);
         let given_up = "stopped waiting; the dump may still be loaded";
         let error = match self.unless_interrupted(work, given_up).await {
             Ok(bookmark) => {
@@ -58,7 +61,7 @@ impl Interpreter {
                     let rest = format!(r#""meta":{meta},"bookmark":{bookmark}"#);
                     writeln!(out, r#"{{"success":true,"results":[],{rest}}}"#)?;
                 }
-                self.read_from(bookmark);
+                self.restart_session_at(bookmark);
                 return Ok(());
             }
             Err(error) => error,
@@ -67,7 +70,7 @@ impl Interpreter {
             return Err(error);
         };
         let message = refused.to_string();
-        // Fall back to the connection: an import checks foreign keys at its end, even if the dump turns them off.
+        // An import always checks foreign keys. Rerun the dump as plain statements, where its `foreign_keys=OFF` applies.
         let may_replay = dump.origin == Origin::Sqlite && !dump.writes_schema;
         if may_replay && message.contains("FOREIGN KEY constraint failed") {
             return self.replay(&mut dump, out).await;
@@ -93,8 +96,8 @@ impl Interpreter {
         let first = usize::from(dump.origin == Origin::Sqlite);
         let replayed = async {
             let (mut count, mut bytes) = (0, 0);
-            for statement in dump.read().context(SPOOLING)?.skip(first) {
-                let statement = statement.context(SPOOLING)?;
+            for statement in dump.read().context(SPOOL_ERROR)?.skip(first) {
+                let statement = statement.context(SPOOL_ERROR)?;
                 self.queue.push(&[statement.trim_end()]);
                 (count, bytes) = (count + 1, bytes + statement.len());
                 if count >= STATEMENTS_MAX || bytes >= BYTES_MAX {

@@ -1,11 +1,11 @@
 //! Runs SQL on the connection of the open database.
 //!
 //! 1. [`Interpreter::take`] adds statements to the queue, or to a dump that is being read.
-//! 2. [`Interpreter::run_queued`] sends the queue, in the requests that
-//!    [`StatementQueue`](crate::shell::statement_queue::StatementQueue) makes of it.
+//! 2. [`Interpreter::run_queued`] sends the queue, batched into requests by
+//!    [`StatementQueue`](crate::shell::statement_queue::StatementQueue).
 //!
-//! A query that needs no connection state uses D1's API instead. That response is several times shorter, and its rows can be written
-//! while they arrive. Queries of the past go that way too.
+//! Reads that need no open transaction or PRAGMA setting, and reads of a past state (`.at`), bypass the connection. They use the
+//! stateless D1 HTTP API, whose responses are smaller and can be printed while they arrive.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use tidemark_client::{
 use tidemark_protocol::value::without_params;
 
 use super::{Interpreter, OutputStyle};
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::shell::statement_kind::{self, Kind};
 use crate::shell::statement_queue::{QueuedStatement, Request};
 use crate::shell::{dump, statement};
@@ -24,18 +24,18 @@ use crate::terminal;
 use crate::terminal::Out;
 
 /// Characters of a failed statement that an error shows.
-const SHOWN_MAX: usize = 60;
+const EXCERPT_CHARS_MAX: usize = 60;
 
 const UNFINISHED: &str =
     "the input ends inside a transaction: nothing of it was done; end it with COMMIT";
 const LOST: &str = "the transaction is over, and no statement runs until you type ROLLBACK";
-const FOR_IMPORT: &str = "give the whole dump to .import FILE";
+const IMPORT_HINT: &str = "give the whole dump to .import FILE";
 
 impl Interpreter {
     /// Queues statements that were entered together. Some may run at once; [`Interpreter::run_queued`] runs the rest.
     pub(crate) async fn take(&mut self, text: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
-        self.opened()?;
-        if text.trim_end().rsplit('\n').next() == Some(dump::FAILED_END) {
+        self.current_db()?;
+        if text.trim_end().rsplit('\n').next() == Some(dump::FAILED_DUMP_TRAILER) {
             self.loading = None;
             bail!(
                 "sqlite3 met errors while it wrote this dump, so nothing was loaded: replace its last line by COMMIT to \
@@ -48,10 +48,11 @@ impl Interpreter {
             return self.read_past(text, &statements, out).await;
         }
         let is_dump = dump::is_whole(&statements);
-        let continues = self.loading.is_some() && statements.iter().all(|one| dump::belongs(one));
+        let continues =
+            self.loading.is_some() && statements.iter().all(|one| dump::can_be_in_dump(one));
         if is_dump || continues || (self.queue.is_script && statements.len() == 1) {
             for one in statements {
-                self.watch_for_dump(one, out).await?;
+                self.buffer_or_queue(one, out).await?;
             }
             if is_dump {
                 self.end_dump(out).await?;
@@ -146,9 +147,9 @@ impl Interpreter {
     /// Runs a query for a dot command. It sees the changes of the open transaction.
     pub(super) async fn run_internal(&mut self, query: Query) -> anyhow::Result<RawResult> {
         let request = self.client.new_request_id();
-        let open = self.opened_mut()?;
+        let open = self.current_db_mut()?;
         if open.connection.state() == TransactionState::Autocommit {
-            return Ok(during("running", query.raw()).await?);
+            return Ok(with_spinner("running", query.raw()).await?);
         }
         let mut progress = open.connection.run(request, [query]).await?;
         progress.error.map_or(Ok(()), Err)?;
@@ -186,17 +187,18 @@ impl Interpreter {
 
     async fn query(&mut self, sql: &str, out: &mut Out<'_>) -> anyhow::Result<()> {
         let request = self.client.new_request_id();
-        let answer = self.opened()?.exec(sql).request_id(request).stream();
+        let answer = self.current_db()?.exec(sql).request_id(request).stream();
         let started = Instant::now();
         let answer = wait(self.form, request, answer).await?;
         let answer = answer.inspect_err(|error| self.write_json_failure(error, out))?;
-        self.present(&[], answer, started.elapsed(), out).await
+        self.print_results(&[], answer, started.elapsed(), out)
+            .await
     }
 
     async fn send(&mut self, steps: Vec<QueuedStatement>, out: &mut Out<'_>) -> anyhow::Result<()> {
         let is_wrapped = steps[0].is_wrapped;
         let sent = if self.transaction() == TransactionState::Lost {
-            self.end_lost(steps[0].kind, out).await
+            self.end_lost_transaction(steps[0].kind, out).await
         } else {
             self.run_steps(steps, out).await
         };
@@ -210,11 +212,11 @@ impl Interpreter {
     }
 
     /// Handles a statement after the transaction was lost. Only COMMIT or ROLLBACK ends that state.
-    async fn end_lost(&mut self, kind: Kind, out: &mut Out<'_>) -> anyhow::Result<()> {
+    async fn end_lost_transaction(&mut self, kind: Kind, out: &mut Out<'_>) -> anyhow::Result<()> {
         if !matches!(kind, Kind::Commit | Kind::Rollback) {
             bail!("the statement did not run");
         }
-        let ended = self.opened_mut()?.connection.roll_back().await;
+        let ended = self.current_db_mut()?.connection.roll_back().await;
         ended.inspect_err(|error| self.write_json_failure(error, out))?;
         if kind == Kind::Commit {
             bail!("nothing was committed: the transaction was rolled back before");
@@ -229,7 +231,7 @@ impl Interpreter {
     ) -> anyhow::Result<()> {
         let (request, form) = (self.client.new_request_id(), self.form);
         let commits_each = !self.in_transaction() && steps[0].kind == Kind::Insert;
-        let open = self.opened_mut()?;
+        let open = self.current_db_mut()?;
         open.has_settings |= steps
             .iter()
             .any(|step| statement_kind::affects_reads(&step.sql));
@@ -265,7 +267,8 @@ impl Interpreter {
             answers.results.retain(|_| shown.next() == Some(true));
             let shown = steps[..done].iter().filter(is_shown);
             let shown: Vec<&str> = shown.map(|step| step.sql.as_str()).collect();
-            self.present(&shown, answers.into(), waited, out).await?;
+            self.print_results(&shown, answers.into(), waited, out)
+                .await?;
         }
         let Some(error) = error else {
             return Ok(());
@@ -273,9 +276,9 @@ impl Interpreter {
         self.write_json_failure(&error, out);
         let (error, failed) = (anyhow::Error::from(error), &steps[done].sql);
         Err(if dump::writes_schema(failed) {
-            error.context(FOR_IMPORT)
+            error.context(IMPORT_HINT)
         } else if steps.len() > 1 {
-            error.context(beginning(failed))
+            error.context(statement_excerpt(failed))
         } else {
             error
         })
@@ -288,7 +291,7 @@ async fn wait<T>(
     request: RequestId,
     answer: impl Future<Output = T>,
 ) -> anyhow::Result<T> {
-    let answer = during("running", answer);
+    let answer = with_spinner("running", answer);
     if form != OutputStyle::Interactive {
         return Ok(answer.await);
     }
@@ -299,9 +302,9 @@ async fn wait<T>(
 }
 
 /// Names a statement by its first words.
-fn beginning(statement: &str) -> String {
+fn statement_excerpt(statement: &str) -> String {
     let statement = statement::skip_blank(statement).trim_end_matches(';');
-    let shown: String = statement.chars().take(SHOWN_MAX).collect();
+    let shown: String = statement.chars().take(EXCERPT_CHARS_MAX).collect();
     let more = if shown.len() < statement.len() {
         "…"
     } else {

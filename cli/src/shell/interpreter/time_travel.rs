@@ -6,19 +6,21 @@ use tidemark_client::{HistoryQuery, Moment, Past};
 use super::{Confirmation, Interpreter, OutputStyle};
 use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
 use crate::moment::short;
-use crate::progress::during;
+use crate::progress::with_spinner;
 use crate::terminal::{Out, note};
 
 impl Interpreter {
     /// Resolves a moment to a fixed state, so that `5m ago` does not move on between two commands.
-    pub(super) async fn pin(&self, moment: Moment) -> anyhow::Result<Past> {
+    pub(super) async fn resolve_moment(&self, moment: Moment) -> anyhow::Result<Past> {
         if let Some(past) = moment.as_past() {
             return Ok(past);
         }
         let found = self
             .client
-            .find_bookmark(self.opened()?.database.name(), moment);
-        Ok(Past::Bookmark(during("finding the state", found).await?))
+            .find_bookmark(self.current_db()?.database.name(), moment);
+        Ok(Past::Bookmark(
+            with_spinner("finding the state", found).await?,
+        ))
     }
 
     /// Makes queries read a past state, or the present.
@@ -39,8 +41,8 @@ impl Interpreter {
         };
         let entries = self
             .client
-            .database_history(self.opened()?.database.name(), query);
-        let work = async { Ok(during("reading the history", entries).await?) };
+            .database_history(self.current_db()?.database.name(), query);
+        let work = async { Ok(with_spinner("reading the history", entries).await?) };
         let entries = self.unless_interrupted(work, "stopped waiting").await?;
         Ok(writeln!(out, "{}", history_text(&entries, schema_only))?)
     }
@@ -49,10 +51,10 @@ impl Interpreter {
     pub(super) async fn preview(&mut self, to: Past, out: &mut Out<'_>) -> anyhow::Result<()> {
         let compared = self
             .client
-            .preview_restore(self.opened()?.database.name(), to);
-        let work = async { Ok(during("comparing", compared).await?) };
+            .preview_restore(self.current_db()?.database.name(), to);
+        let work = async { Ok(with_spinner("comparing", compared).await?) };
         let differences = self.unless_interrupted(work, "stopped waiting").await?;
-        self.opened_mut()?.previewed = Some(to);
+        self.current_db_mut()?.previewed = Some(to);
         Ok(writeln!(out, "{}", preview_text(&differences))?)
     }
 
@@ -62,10 +64,10 @@ impl Interpreter {
         to: Option<Moment>,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        let to = to.or(self.opened()?.previewed.map(Moment::from));
+        let to = to.or(self.current_db()?.previewed.map(Moment::from));
         let to =
             to.context(".restore takes a moment such as 5m ago, unless it follows a .preview")?;
-        let to = self.pin(to).await?;
+        let to = self.resolve_moment(to).await?;
         if self.form != OutputStyle::Interactive {
             return self.restore(to, out).await;
         }
@@ -82,7 +84,7 @@ impl Interpreter {
     }
 
     pub(super) async fn undo(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let before = self.opened()?.before_restore;
+        let before = self.current_db()?.before_restore;
         let before = before.context(
             "there is no .restore to undo: to undo a statement, see .history, then .restore",
         )?;
@@ -90,19 +92,19 @@ impl Interpreter {
     }
 
     pub(super) async fn restore(&mut self, to: Past, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let name = self.opened()?.database.name().to_owned();
+        let name = self.current_db()?.database.name().to_owned();
         let work =
-            async { Ok(during("restoring", self.client.restore_database(&name, to)).await?) };
+            async { Ok(with_spinner("restoring", self.client.restore_database(&name, to)).await?) };
         let restored = self
             .unless_interrupted(work, "stopped waiting; the restore may still take effect")
             .await?;
         self.read_at(None);
-        self.read_from(Some(restored.bookmark.to_string()));
-        let (to, before) = (shown(to), restored.previous_bookmark);
+        self.restart_session_at(Some(restored.bookmark.to_string()));
+        let (to, before) = (format_past(to), restored.previous_bookmark);
         let text = if restored.bookmark == before {
             format!("{name} is as it was at {to}: nothing was changed")
         } else {
-            self.opened_mut()?.before_restore = Some(Past::Bookmark(before));
+            self.current_db_mut()?.before_restore = Some(Past::Bookmark(before));
             format!(
                 "restored {name} to {to}; to undo this: .undo, or .restore {}",
                 short(before)
@@ -117,7 +119,7 @@ impl Interpreter {
 }
 
 /// Formats a past state as a time or a short bookmark.
-pub(super) fn shown(past: Past) -> String {
+pub(super) fn format_past(past: Past) -> String {
     match past {
         Past::Time(_) => past.to_string(),
         Past::Bookmark(bookmark) => short(bookmark).to_string(),

@@ -18,7 +18,7 @@ impl Interpreter {
         sql: &str,
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
-        let open = self.opened()?;
+        let open = self.current_db()?;
         ensure!(
             !open.has_settings,
             "a live query would ignore the settings of this connection: .use {} resets them",
@@ -50,7 +50,7 @@ impl Interpreter {
                 Some(Ok(WatchEvent::Stale(reason))) => note!("the answer may be old: {reason}"),
                 Some(Err(error)) => {
                     self.write_json_failure(&error, out);
-                    // Stop if the query never worked. A later SQL error may be temporary, as during a migration.
+                    // Keep watching after a SQL error only if the query worked before: the cause may be temporary, such as a migration.
                     if has_answered && error.kind() == Some(FailureKind::Sql) {
                         note!("error: {error}");
                     } else if every.is_none() && error.kind() == Some(FailureKind::BadRequest) {

@@ -109,7 +109,7 @@ pub(super) fn split<'a>(items: &'a [Item<'a>], words: &[&str]) -> Vec<&'a [Item<
 }
 
 /// Returns the tables of a statement's WITH clause, and the rest of the statement.
-pub(super) fn without_with<'a>(statement: &'a [Item<'a>]) -> (Vec<Table<'a>>, &'a [Item<'a>]) {
+pub(super) fn split_ctes<'a>(statement: &'a [Item<'a>]) -> (Vec<Table<'a>>, &'a [Item<'a>]) {
     let verb = position(
         statement,
         &["SELECT", "VALUES", "INSERT", "UPDATE", "DELETE"],

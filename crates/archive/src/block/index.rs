@@ -1,7 +1,7 @@
 //! The index of a block lists its pages, and the offsets at which decompression can start.
 //!
-//! It is a skippable zstd frame at the start of the compressed bytes. So it is written, lost, copied and backed up with its block,
-//! and readers without index support can still read the block. A block without a valid index is decompressed from its start.
+//! The index is stored inside the block, as a skippable zstd frame before the compressed data. It therefore needs no file of its own,
+//! and readers without index support ignore it. A block without a valid index is decompressed from its start.
 
 use std::io::{self, Read};
 use std::ops::RangeInclusive;

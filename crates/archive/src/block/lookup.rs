@@ -1,4 +1,4 @@
-//! Reads single pages of a block. Only the frames that have them are decompressed, so the block's CRC is not checked.
+//! Reads single pages of a block, decompressing only their zstd frames. The CRC covers the whole block, so it is not checked.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
@@ -79,7 +79,7 @@ impl<R: Read + Seek + Clone> BlockLookup<R> {
         }))
     }
 
-    /// The next page that was found, by number.
+    /// Returns the next requested page that the block contains, in page number order.
     pub(crate) fn next_page(&mut self) -> Result<Option<NumberedPage<'_>>, BlockError> {
         let Some(place) = self.places.next() else {
             return Ok(None);

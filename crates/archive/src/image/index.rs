@@ -12,8 +12,8 @@ use super::FRAME_PAGES;
 
 /// The magic and the version.
 const MAGIC: [u8; 5] = *b"TMHX\x01";
-/// The index has the offset of the frame that follows each multiple of this many pages.
-pub(super) const STEP_PAGES: u32 = 16 * FRAME_PAGES;
+/// The distance between two index entries, in pages.
+pub(super) const PAGES_PER_ENTRY: u32 = 16 * FRAME_PAGES;
 
 /// Encodes an index. A small image has no offsets, and no index.
 pub(super) fn encode(offsets: &[u64]) -> Vec<u8> {
@@ -28,7 +28,7 @@ pub(super) fn encode(offsets: &[u64]) -> Vec<u8> {
 
 /// Reads the frame offsets of an image with `pages` pages. The result is empty if the image has no valid index.
 pub(super) fn read(file: &DiskFile, pages: u32) -> io::Result<Vec<u64>> {
-    let count = (pages.saturating_sub(1) / STEP_PAGES) as usize;
+    let count = (pages.saturating_sub(1) / PAGES_PER_ENTRY) as usize;
     let length = MAGIC.len() + count * size_of::<u64>() + size_of::<u32>();
     let Some(begin) = file.size()?.checked_sub(length as u64) else {
         return Ok(Vec::new());

@@ -24,7 +24,7 @@ use crate::sql::{as_number, as_text};
 
 const READ_SETTINGS: &str = "SELECT key, value FROM settings";
 /// Selects all settings except the per-database prefixes. The ranges rely on `0` being the character after `/`.
-const READ_FEW_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
+const READ_CELL_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'attributes0' AND key < 'ended/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
@@ -75,7 +75,11 @@ impl CatalogueReader {
             None => (READ_SETTINGS, READ_DATABASES, vec![]),
             Some(since) => {
                 let since = i64::try_from(since).unwrap_or(i64::MAX);
-                (READ_FEW_SETTINGS, READ_CHANGED, vec![Value::Integer(since)])
+                (
+                    READ_CELL_SETTINGS,
+                    READ_CHANGED,
+                    vec![Value::Integer(since)],
+                )
             }
         };
         [
@@ -91,11 +95,11 @@ impl CatalogueReader {
 
     /// Parses the collected rows.
     pub fn finish(self) -> Result<CatalogueReading, CatalogueError> {
-        let meta = meta(&self.settings, &self.members)?;
+        let meta = parse_meta(&self.settings, &self.members)?;
         let Some(since) = self.since else {
             let entries = self.databases.iter().map(|row| parse_entry(row));
             let entries = entries.collect::<Result<_, _>>()?;
-            let ends = EpochEnds::of(self.settings.iter().filter_map(|row| epoch_end(row)));
+            let ends = EpochEnds::of(self.settings.iter().filter_map(|row| parse_epoch_end(row)));
             return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, meta)));
         };
         let read = self.databases.len() as u64;
@@ -138,7 +142,10 @@ impl Catalogue {
     }
 }
 
-fn meta(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<CellMetadata, CatalogueError> {
+fn parse_meta(
+    settings: &[Vec<Value>],
+    members: &[Vec<Value>],
+) -> Result<CellMetadata, CatalogueError> {
     let find = |key: &str| {
         let row = settings
             .iter()
@@ -168,8 +175,14 @@ fn meta(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<CellMetadata,
             return Err(CatalogueError::Setting { key: CHANGES });
         }
     };
-    let revoked = settings.iter().filter_map(|row| revoked(row)).collect();
-    let embedded = settings.iter().filter_map(|row| embedded(row)).collect();
+    let revoked = settings
+        .iter()
+        .filter_map(|row| parse_revoked(row))
+        .collect();
+    let embedded = settings
+        .iter()
+        .filter_map(|row| parse_embedded(row))
+        .collect();
     let mut by_node = BTreeMap::new();
     for row in members {
         let member = member(row).ok_or_else(|| CatalogueError::Member {
@@ -181,19 +194,33 @@ fn meta(settings: &[Vec<Value>], members: &[Vec<Value>]) -> Result<CellMetadata,
         bookmark_key,
         primary_region,
         members: by_node,
-        regions: settings.iter().filter_map(|row| region(row)).collect(),
+        regions: settings
+            .iter()
+            .filter_map(|row| parse_region(row))
+            .collect(),
         changes,
         erasures: find(ERASURES).and_then(as_number).map_or(0, u64::from),
-        clock_steps: settings.iter().filter_map(|row| clock_step(row)).collect(),
-        cells: find(OWN_CELL).map(|own| cells(own, settings)).transpose()?,
+        clock_steps: settings
+            .iter()
+            .filter_map(|row| parse_clock_step(row))
+            .collect(),
+        cells: find(OWN_CELL)
+            .map(|own| parse_cells(own, settings))
+            .transpose()?,
         revoked,
         embedded,
-        former: settings.iter().filter_map(|row| former(row)).collect(),
-        origins: settings.iter().filter_map(|row| origin(row)).collect(),
+        former: settings
+            .iter()
+            .filter_map(|row| parse_former(row))
+            .collect(),
+        origins: settings
+            .iter()
+            .filter_map(|row| parse_origin(row))
+            .collect(),
     })
 }
 
-fn cells(own: &Value, settings: &[Vec<Value>]) -> Result<Arc<Cells>, CatalogueError> {
+fn parse_cells(own: &Value, settings: &[Vec<Value>]) -> Result<Arc<Cells>, CatalogueError> {
     let own = CellId(as_number(own).ok_or(CatalogueError::Setting { key: OWN_CELL })?);
     let mut all = BTreeMap::new();
     for setting in settings {
@@ -208,7 +235,7 @@ fn cells(own: &Value, settings: &[Vec<Value>]) -> Result<Arc<Cells>, CatalogueEr
     Ok(Arc::new(Cells { own, all }))
 }
 
-fn clock_step(setting: &[Value]) -> Option<ClockStep> {
+fn parse_clock_step(setting: &[Value]) -> Option<ClockStep> {
     match setting {
         [Value::Text(key), Value::Text(json)] if key.starts_with(CLOCK_STEP) => {
             serde_json::from_str(json).ok()
@@ -218,7 +245,7 @@ fn clock_step(setting: &[Value]) -> Option<ClockStep> {
 }
 
 /// Parses a `revoked/` setting into the token's id and expiry.
-fn revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
+fn parse_revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
     let [key, expires] = setting else {
         return None;
     };
@@ -231,7 +258,7 @@ fn revoked(setting: &[Value]) -> Option<(String, Option<u64>)> {
 }
 
 /// Parses an `embedded/` setting into the database's name and the generations of its embedded replicas.
-fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
+fn parse_embedded(setting: &[Value]) -> Option<(String, Generations)> {
     let [key, generations] = setting else {
         return None;
     };
@@ -240,7 +267,7 @@ fn embedded(setting: &[Value]) -> Option<(String, Generations)> {
 }
 
 /// Parses a `former/` setting into an undeleted database and its previous identity.
-fn former(setting: &[Value]) -> Option<(LocalId, FormerIdentity)> {
+fn parse_former(setting: &[Value]) -> Option<(LocalId, FormerIdentity)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
@@ -256,7 +283,7 @@ fn former(setting: &[Value]) -> Option<(LocalId, FormerIdentity)> {
 }
 
 /// Parses an `origin/` setting into a branch and its initial state.
-fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
+fn parse_origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
@@ -265,7 +292,7 @@ fn origin(setting: &[Value]) -> Option<(LocalId, Origin)> {
 }
 
 /// Parses an `ended/` setting, which records where a database's epoch ended.
-fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
+fn parse_epoch_end(setting: &[Value]) -> Option<EpochEnd> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };
@@ -273,7 +300,7 @@ fn epoch_end(setting: &[Value]) -> Option<EpochEnd> {
 }
 
 /// Parses a `region/` setting into a member's incarnation and region.
-fn region(setting: &[Value]) -> Option<(Incarnation, Region)> {
+fn parse_region(setting: &[Value]) -> Option<(Incarnation, Region)> {
     let [Value::Text(key), Value::Text(value)] = setting else {
         return None;
     };

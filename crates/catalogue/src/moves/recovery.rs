@@ -1,4 +1,4 @@
-//! Reads and settles the moves of a cell that was lost: in its recovery, its rejoin, or a rehearsal.
+//! SQL that resolves the moves of a cell restored from backup, after a real loss or in a recovery rehearsal.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::catalogue::HiddenReason;
@@ -39,7 +39,7 @@ pub struct Stay {
     pub uuid: DatabaseId,
     pub local: LocalId,
     pub name: String,
-    /// The database's move count, which orders its stays.
+    /// The database's move count, which orders its periods in different cells.
     pub moves: u32,
     pub content: Content,
     pub from: Option<MoveEnd>,
@@ -79,7 +79,7 @@ pub fn read_successful<E>(
     Ok(rows.iter().map(|row| MoveRow::parse(row)).collect())
 }
 
-/// Returns the statements that end the undecided moves with `cell`. They take effect once for each `epoch` of that cell.
+/// Returns the statements that abort the pending moves to or from a recovered `cell`, once for each `epoch` of that cell.
 pub fn fence(own: CellId, cell: CellId, epoch: Epoch, now_ms: u64) -> Vec<Statement> {
     let (key, involved) = (format!("{FENCED}{cell}"), involves(own, cell));
     let is_new =
@@ -104,7 +104,7 @@ fn involves(own: CellId, cell: CellId) -> String {
     format!("{cell} IN (cell, {own})")
 }
 
-/// Returns the databases that have a move to or from `cell`. If that is the own cell, adds all visible ones.
+/// Returns the databases that have a move to or from `cell`. If `cell` is this cell, adds all its visible databases.
 pub async fn databases_involving(
     tables: &dyn Tables,
     own: CellId,
@@ -118,7 +118,7 @@ pub async fn databases_involving(
     read_json(tables, LocalId::CATALOGUE, statement(&sql, [])).await
 }
 
-/// Returns the stays of these databases in this cell.
+/// Returns the periods that these databases spent in this cell.
 pub async fn stays(
     tables: &dyn Tables,
     own: CellId,
@@ -133,7 +133,7 @@ pub async fn stays(
 }
 
 /// Raises a database's move count. Also updates the move that brought it here, whose row outlives a deletion.
-pub fn raise(stay: &Stay, moves: u32) -> [Statement; 2] {
+pub fn raise_move_count(stay: &Stay, moves: u32) -> [Statement; 2] {
     [
         "UPDATE databases SET moves = ?1 WHERE uuid = ?2 AND moves = ?3",
         "UPDATE moves SET number = ?1 WHERE target = ?2 AND number = ?3",
@@ -165,23 +165,27 @@ pub fn give(stay: &Stay, to: MoveEnd, now_ms: u64) -> Vec<Statement> {
     ]
 }
 
-/// Returns the statements that make a given copy the database again, under `name`.
+/// Returns the statements that undo a handover by making the source's hidden copy visible again, under `name`.
 pub fn take_back(stay: &Stay, moves: u32, name: &str, now_ms: u64) -> Vec<Statement> {
     let sql = "UPDATE databases SET name = ? WHERE uuid = (SELECT source FROM moves WHERE target = ? AND state = 'given')";
     let rename = statement(sql, [text(name), target(stay)]);
-    [raise(stay, moves), [rename, refuse_given(stay, now_ms)]].concat()
+    [
+        raise_move_count(stay, moves),
+        [rename, revoke_handover(stay, now_ms)],
+    ]
+    .concat()
 }
 
-/// Returns the statements that undo a move whose given copy is deleted, so that clients can undelete that copy.
+/// Returns the statements that undo a handover after the source deleted its copy, so that clients can undelete the copy.
 pub fn undo(stay: &Stay, now_ms: u64) -> Vec<Statement> {
     Deletion::reveal(stay.local)
         .into_iter()
         .chain(answers::reveal(stay.local))
-        .chain([refuse_given(stay, now_ms)])
+        .chain([revoke_handover(stay, now_ms)])
         .collect()
 }
 
-fn refuse_given(stay: &Stay, now_ms: u64) -> Statement {
+fn revoke_handover(stay: &Stay, now_ms: u64) -> Statement {
     let sql = "UPDATE moves SET state = 'refused', reason = 'a cell was lost, and the move with it', at_ms = ? \
          WHERE target = ? AND state = 'given'";
     statement(sql, [integer(now_ms), target(stay)])

@@ -20,10 +20,10 @@ pub const LEAVING_MAX: u64 = 256;
 pub const DELETED: &str = "the database was deleted";
 /// The minimum time for which an attempt's row is kept. No message is delayed that long.
 pub const KEPT_MS: u64 = 24 * 3600 * 1000;
-/// How long a failed attempt's row is kept. `tidemark db follow` waits a week after it; a backup needs it to drop the copy.
+/// How long a failed attempt's row is kept. The backup needs it to drop the copy, and `tidemark db follow` for a week.
 const FAILED_KEPT_MS: u64 = 8 * KEPT_MS;
 
-/// A database's metadata from the source's catalogue at the handover. The offer may have lacked some of it.
+/// A database's metadata from the source's catalogue at the handover, which may be newer than at the start of the move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedMetadata {
     pub replicated: bool,

@@ -1,4 +1,5 @@
-//! Carries the generations of embedded replicas from one cell to another. They belong to a name, and must only rise.
+//! libSQL's embedded replicas sync by generation number, which must never decrease for a database name. This table keeps the issued
+//! numbers, so that another cell that gets the name continues from them.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::embedded::Generations;
@@ -31,18 +32,18 @@ pub struct GenerationRange {
 }
 
 impl GenerationRange {
-    /// The suffix of the setting that says where a range begins. The value has the form of [`Generations`], with the first
-    /// number twice and the catalogue's position. Its epoch shows whether the cell was restored since.
-    pub const BEGINNING: &str = "/first";
+    /// The key suffix of the setting that stores a range's first generation. The value is a [`Generations`] with that number in both
+    /// fields, and the catalogue's position when it was written. A different epoch there means that the cell was restored since.
+    pub const FIRST_KEY_SUFFIX: &str = "/first";
 
     /// Reads the range of a name from a catalogue that is in `epoch`.
     pub fn of(catalogue: &Catalogue, name: &str, epoch: Epoch) -> Option<Self> {
         let known = catalogue.generations(name)?;
-        let first = match catalogue.generations(&format!("{name}{}", Self::BEGINNING)) {
+        let first = match catalogue.generations(&format!("{name}{}", Self::FIRST_KEY_SUFFIX)) {
             Some(beginning) => (beginning.since.epoch == epoch).then_some(beginning.full),
             None => {
-                // An earlier version wrote the record, and counted from 1. A database that is younger than the restore is in
-                // the first epoch; the epoch of the cell is the time of that restore.
+                // Earlier releases stored no first generation, and counted from 1. That holds unless the cell was restored since. The
+                // cell's epoch is the time of its last restore, so a database created after that time is unaffected.
                 let entry = catalogue.get(known.database);
                 let created = entry.and_then(|it| it.created_at.parse::<jiff::Timestamp>().ok());
                 let is_younger = created.is_some_and(|at| at.as_second() >= i64::from(epoch.0));
@@ -62,7 +63,7 @@ impl GenerationRange {
             newest: number,
             since: Position { epoch, ..position },
         };
-        let beginning = format!("{name}{}", Self::BEGINNING);
+        let beginning = format!("{name}{}", Self::FIRST_KEY_SUFFIX);
         [
             set_setting(EMBEDDED, name, at(self.newest)),
             set_setting(EMBEDDED, beginning, at(self.first.unwrap_or(self.newest))),

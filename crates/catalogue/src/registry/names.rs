@@ -32,15 +32,15 @@ CREATE INDEX IF NOT EXISTS names_by_name ON names(name, forget_ms);
 CREATE INDEX IF NOT EXISTS names_to_forget ON names(forget_ms) WHERE forget_ms IS NOT NULL;";
 
 /// The condition for a row that holds its name: it is claimed or named.
-const HOLDS: &str = "forget_ms IS NULL";
+const HOLDS_NAME: &str = "forget_ms IS NULL";
 const ROW: &str = "json_object('state', state, 'cell', cell, 'entry', json(entry), \
                    'created_by', created_by, 'deleted_by', deleted_by)";
 /// The rows that block request ?2 from claiming name ?1: its holder, and a deleted database that the request created.
-const RIVALS: &str =
+const CONFLICTING_ROWS: &str =
     "FROM names WHERE name = ?1 AND (forget_ms IS NULL OR (state = 'deleted' AND created_by = ?2))";
 
-/// Upserts notices. A deletion also replaces a withdrawn row: a restored cell lost that database, and the database's previous cell
-/// has the history.
+/// Upserts the rows for a cell's notices, if they are newer. A deletion replaces a withdrawn row even if it is older: that happens
+/// when a restored cell has lost a database whose history is still in its previous cell.
 const UPSERT_NOTICES: &str = "\
 INSERT INTO names(uuid, name, state, cell, moves, epoch, change, entry, deleted_by, forget_ms)
 SELECT value ->> '$.entry.uuid', value ->> '$.entry.name', value ->> 'state', ?2, value ->> '$.entry.moves', ?3,
@@ -51,17 +51,17 @@ ON CONFLICT(uuid) DO UPDATE SET name = excluded.name, state = excluded.state, ce
   deleted_by = coalesce(excluded.deleted_by, deleted_by), forget_ms = excluded.forget_ms
 WHERE (excluded.moves, excluded.epoch, excluded.change) > (moves, epoch, change)
   OR (state, excluded.state) = ('withdrawn', 'deleted')";
-/// Deletes expired rows except the newest, in case the clock has jumped.
+/// Deletes expired rows, but keeps the newest 1,000 of them in case the clock has jumped ahead.
 const EXPIRE: &str = "DELETE FROM names WHERE rowid IN \
     (SELECT rowid FROM names WHERE forget_ms < ? ORDER BY forget_ms DESC LIMIT 1000 OFFSET 1000)";
 const SWEEP: &str = "\
 UPDATE names SET state = 'withdrawn', forget_ms = ?5
 WHERE forget_ms IS NULL AND cell = ?1 AND (epoch, change) < (?2, ?3)
   AND NOT EXISTS (SELECT 1 FROM json_each(?4) WHERE value ->> 0 = names.uuid AND value ->> 1 > names.moves)";
-const REGISTERED: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state', state, 'cell', cell, 'moves', moves) FROM names";
+const SELECT_ROWS: &str = "SELECT json_object('uuid', uuid, 'name', name, 'state', state, 'cell', cell, 'moves', moves) FROM names";
 
 /// The most names in one answer about a prefix.
-const PAGE: usize = 1000;
+const NAMES_PER_PAGE: usize = 1000;
 /// How long a deleted or withdrawn row is kept beyond the retention of its database's history.
 const MARGIN_MS: u64 = 24 * 3600 * 1000;
 
@@ -71,7 +71,7 @@ pub enum NameState {
     Claimed,
     Named,
     Deleted,
-    /// The database never got its name, or its cell has lost it.
+    /// The database's creation was abandoned, or its cell lost it in a restore.
     Withdrawn,
 }
 
@@ -125,7 +125,7 @@ pub struct RegistryRow {
 }
 
 impl Registry<'_> {
-    /// Inserts a claim unless it conflicts. [`Self::rival`] then shows which database has the name.
+    /// Inserts a claim unless it conflicts. [`Self::find_conflict`] then shows which database has the name.
     pub async fn claim(
         self,
         term: Term,
@@ -134,7 +134,7 @@ impl Registry<'_> {
     ) -> Result<(), Failure> {
         let sql = format!(
             "INSERT OR IGNORE INTO names(name, created_by, uuid, state, cell, moves, epoch, change, entry) \
-             SELECT ?1, ?2, ?3, 'claimed', ?4, 0, ?5, ?6, ?7 WHERE NOT EXISTS (SELECT 1 {RIVALS})"
+             SELECT ?1, ?2, ?3, 'claimed', ?4, 0, ?5, ?6, ?7 WHERE NOT EXISTS (SELECT 1 {CONFLICTING_ROWS})"
         );
         let row = [
             text(&claim.entry.name),
@@ -188,12 +188,12 @@ impl Registry<'_> {
     }
 
     /// Returns the database that an earlier try of the request created, or else the one that holds the name.
-    pub async fn rival(
+    pub async fn find_conflict(
         self,
         name: &str,
         request: Option<RequestId>,
     ) -> Result<Option<Row>, Failure> {
-        let sql = format!("SELECT {ROW} {RIVALS} ORDER BY created_by IS ?2 DESC LIMIT 1");
+        let sql = format!("SELECT {ROW} {CONFLICTING_ROWS} ORDER BY created_by IS ?2 DESC LIMIT 1");
         self.one(&sql, [text(name), request.map(text).into()]).await
     }
 
@@ -216,7 +216,7 @@ impl Registry<'_> {
     pub async fn cell_of(self, name_or_id: &str) -> Result<Option<CellId>, Failure> {
         let uuid = name_or_id.parse::<DatabaseId>().ok().map(text);
         let sql = format!(
-            "SELECT json(cell) FROM names WHERE (uuid = ?1 OR name = ?2) AND {HOLDS} \
+            "SELECT json(cell) FROM names WHERE (uuid = ?1 OR name = ?2) AND {HOLDS_NAME} \
              ORDER BY uuid IS ?1 DESC, entry ->> 'created_at' DESC LIMIT 1"
         );
         self.one(&sql, [uuid.into(), text(name_or_id)]).await
@@ -231,7 +231,7 @@ impl Registry<'_> {
     /// Returns a page of the list, and the number of rows on all pages.
     pub async fn list(self, list: &ListDatabases) -> Result<(Vec<Row>, u64), Failure> {
         let part = text(list.name.as_deref().unwrap_or_default());
-        let matches = format!("FROM names WHERE {HOLDS} AND instr(name, ?)");
+        let matches = format!("FROM names WHERE {HOLDS_NAME} AND instr(name, ?)");
         let page = format!("SELECT {ROW} {matches} ORDER BY name LIMIT ? OFFSET ?");
         let params = [part.clone(), integer(list.limit), integer(list.offset)];
         let rows = self.all(&page, params).await?;
@@ -242,7 +242,7 @@ impl Registry<'_> {
     /// Returns some names that several databases have. Only the restore of a cell leads to that.
     pub async fn duplicates(self) -> Result<Vec<String>, Failure> {
         let sql = format!(
-            "SELECT json_quote(name) FROM names WHERE {HOLDS} GROUP BY name HAVING count(*) > 1 LIMIT 100"
+            "SELECT json_quote(name) FROM names WHERE {HOLDS_NAME} GROUP BY name HAVING count(*) > 1 LIMIT 100"
         );
         self.all(&sql, []).await
     }
@@ -250,14 +250,14 @@ impl Registry<'_> {
     /// Returns the databases that have this name, newest first.
     pub async fn holders(self, name: &str) -> Result<Vec<RegistryRow>, Failure> {
         let sql = format!(
-            "{REGISTERED} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"
+            "{SELECT_ROWS} WHERE name = ? AND forget_ms IS NULL ORDER BY entry ->> 'created_at' DESC"
         );
         self.all(&sql, [text(name)]).await
     }
 
     /// Returns the rows of these databases.
     pub async fn rows_of(self, uuids: &[DatabaseId]) -> Result<Vec<RegistryRow>, Failure> {
-        let sql = format!("{REGISTERED} WHERE uuid IN (SELECT value FROM json_each(?))");
+        let sql = format!("{SELECT_ROWS} WHERE uuid IN (SELECT value FROM json_each(?))");
         self.all(&sql, [json(&uuids)]).await
     }
 
@@ -307,7 +307,7 @@ pub async fn names_after(
         false => (LocalId::CATALOGUE, "databases WHERE name GLOB '[^!/]*'"),
     };
     let sql = format!(
-        "SELECT json_quote(name) FROM {visible} AND name >= ? AND name < ? AND name <> ? ORDER BY name LIMIT {PAGE}"
+        "SELECT json_quote(name) FROM {visible} AND name >= ? AND name < ? AND name <> ? ORDER BY name LIMIT {NAMES_PER_PAGE}"
     );
     let end = format!("{prefix}{}", char::MAX);
     let query = statement(&sql, [prefix.max(after), &end, after].map(text));

@@ -25,7 +25,7 @@ impl Operations {
     ) -> Result<Vec<Statement>, Failure> {
         let now_ms = self.cluster.clock.unix_ms();
         Ok(match action {
-            Action::Raise { moves } => recovery::raise(stay, moves).into(),
+            Action::Raise { moves } => recovery::raise_move_count(stay, moves).into(),
             Action::TakeBack { moves, name } => recovery::take_back(stay, moves, &name, now_ms),
             Action::UndoMove => recovery::undo(stay, now_ms),
             Action::GiveUp(to) => {

@@ -1,16 +1,16 @@
-//! Decides what becomes of one database, from its *stays*: the periods that it spent in each cell. The last stay decides:
+//! Decides which cell owns a database after a recovery. The input is its *stays*: the periods that it spent in each cell.
 //!
-//! | its cell | result |
+//! | the cell of the latest stay | result |
 //! |---|---|
 //! | owns the database, or has deleted it | nothing changes |
-//! | gave it away, and neither cell was recovered | the move continues |
-//! | gave it away and still has the copy | it takes the database back: the target never opened it, or has lost it |
-//! | gave it to a recovered cell, and has only its history | it can be undeleted there |
-//! | gave it to a recovered cell, and has nothing | the stay before counts. Without one, the database is lost |
+//! | handed it over, and neither source nor target was recovered | the move continues |
+//! | handed it over, and still has its copy | the cell takes the database back: the target never opened it, or lost it |
+//! | handed it to a recovered cell, and has only the history | the database can be undeleted from that history |
+//! | handed it to a recovered cell, and has nothing | the previous stay decides. Without one, the database is lost |
 //!
-//! A target that has lost the stay in an earlier recovery counts like a recovered one.
+//! A target cell that lost the database in an earlier recovery also counts as recovered.
 //!
-//! Recovered cells give up the copies of earlier stays. The actions are ordered so that a retry after any of them picks the same stay.
+//! Recovered cells delete their stale copies. The actions are ordered so that an interrupted run reaches the same decision again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -25,13 +25,13 @@ use crate::steps::Action;
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Decision {
     pub(super) actions: Vec<(Stay, Action)>,
-    /// Whether the registry's row holds a name for a database that no cell has.
+    /// Whether to delete the database's registry row, because no cell has the database.
     pub(super) unregisters: bool,
     pub(super) report: Vec<String>,
 }
 
 /// Returns the target ids of completed moves (the source has deleted its copy) of which no cell has a record.
-pub(super) fn vanished(stays: &[Stay]) -> BTreeSet<LocalId> {
+pub(super) fn lost_move_targets(stays: &[Stay]) -> BTreeSet<LocalId> {
     let known = BTreeSet::from_iter(stays.iter().map(|it| it.local));
     let given = stays.iter().filter(|it| it.content != Content::Held);
     let begun = given.filter_map(|it| Some(it.to?.local));
@@ -61,13 +61,13 @@ pub(super) fn decide(
     let was_deleted = state == Some(NameState::Deleted);
     let holds_name = matches!(state, Some(NameState::Claimed | NameState::Named));
     // The registry's move count also includes moves through a cell that has since been removed.
-    let is_outrun = |stay: &Stay| {
+    let has_later_move = |stay: &Stay| {
         registered
             .is_some_and(|row| holds_name && was_recovered(row.cell) && row.moves > stay.moves)
     };
     let ends_in_loss = stays.first().is_some_and(|newest| {
         newest.to.is_some_and(|to| {
-            was_recovered(to.cell) || vanished.contains(&to.local) || is_outrun(newest)
+            was_recovered(to.cell) || vanished.contains(&to.local) || has_later_move(newest)
         })
     });
     let is_lost = |stay: &Stay| ends_in_loss && !was_deleted && stay.to.is_some();

@@ -13,15 +13,15 @@ use crate::operations::Operations;
 use crate::steps::{Description, Step};
 
 impl Operations {
-    /// Fails if the cell's original voters still answer. Cannot detect voters that are only partitioned.
+    /// Fails if the cell's original voters still respond. Cannot detect voters behind a network partition.
     ///
-    /// Paused voters that miss this timeout notice their pause, and check with the other cells before they serve again.
+    /// A voter that misses the timeout because its process was paused is harmless: on resuming, it checks whether it was replaced.
     pub(super) async fn check_is_lost(&self, cell: CellId, epoch: Epoch) -> Result<(), Failure> {
         match self
             .send::<Description>(cell, Step::Describe, PAUSE_THRESHOLD)
             .await
         {
-            Ok(other) if other.epoch() != epoch => Err(still_runs(cell)),
+            Ok(other) if other.epoch() != epoch => Err(old_voters_error(cell)),
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -142,7 +142,7 @@ impl Operations {
     }
 }
 
-pub(super) fn still_runs(cell: CellId) -> Failure {
+pub(super) fn old_voters_error(cell: CellId) -> Failure {
     refused(format!(
         "cell {cell} still runs on other voters: stop those for good, or do not use this recovery"
     ))

@@ -1,4 +1,4 @@
-//! Serves this cell's records about another cell. Any voter may answer, since committed facts stay true.
+//! Reports what this cell has recorded about another cell. Followers respond too: their data may lag, but is committed.
 
 use tidemark_catalogue::moves;
 use tidemark_protocol::{Epoch, Failure};
@@ -18,12 +18,13 @@ impl Cluster {
             return Err(refused(crate::REHEARSAL));
         }
         let (term, catalogue) = (*self.voter.term().borrow(), self.position()?);
-        // A home without cells is stale, unless its epoch is later: then an operator restored it as a separate cluster.
+        // Another cell exists, but this catalogue lists none, so it is stale. In a later epoch, though, an operator has restored this
+        // cell as a separate cluster.
         if let Some(term) = term
             && !self.directory.has_cells()
             && catalogue.epoch == inquiry.asked_epoch
         {
-            self.stop_before_cells(term, cell).await?;
+            self.stop_stale_home(term, cell).await?;
         }
         self.check_in_cluster()?;
         if self.awaits_rejoin() {

@@ -11,7 +11,7 @@ use crate::evidence::{ARRIVALS_MAX, Arrival, Evidence, Inquiry};
 use crate::failures::unavailable;
 use crate::home_requests::{HOME_PATH, HomeRequest, Message};
 use crate::steps::{STEP_PATH, Step};
-use crate::waits::ROUND_WAIT;
+use crate::waits::ROUND_TIMEOUT;
 
 /// The part of the answer to [`Step::Stays`] that describes a move.
 #[derive(Deserialize)]
@@ -34,7 +34,7 @@ impl Cluster {
         url: &str,
         inquiry: &Inquiry,
     ) -> Result<Evidence, VoterError> {
-        let settings = self.settings_of(cell, url).await?;
+        let settings = self.fetch_settings(cell, url).await?;
         let listed = settings.cells.as_ref();
         let listed = listed.and_then(|cells| cells.all.get(&inquiry.cell));
         let is_removed = listed.is_some_and(|it| it.state == CellState::Removed);
@@ -45,7 +45,7 @@ impl Cluster {
             epoch = self.epoch_of_other_voters(listed).await;
         }
         if inquiry.wants_arrivals {
-            arrivals = self.arrivals_at(cell, url, inquiry).await?;
+            arrivals = self.fetch_arrivals(cell, url, inquiry).await?;
         }
         Ok(Evidence {
             from: cell,
@@ -59,10 +59,10 @@ impl Cluster {
     }
 
     /// Fetches the cluster settings from `url`. Fails unless it is the serving leader of `cell` in this cluster.
-    async fn settings_of(&self, cell: CellId, url: &str) -> Result<ClusterSettings, VoterError> {
+    async fn fetch_settings(&self, cell: CellId, url: &str) -> Result<ClusterSettings, VoterError> {
         let asked = self
             .directory
-            .call_voter(cell, url, SETTINGS_PATH, None::<&()>, ROUND_WAIT);
+            .call_voter(cell, url, SETTINGS_PATH, None::<&()>, ROUND_TIMEOUT);
         let settings: ClusterSettings = asked.await?;
         let is_ours = settings.bookmark_key == *self.catalogue()?.bookmark_key();
         if is_ours && settings.cells.as_ref().is_some_and(|it| it.own == cell) {
@@ -88,7 +88,7 @@ impl Cluster {
         };
         let asked =
             self.directory
-                .call_voter(CellId::HOME, url, HOME_PATH, Some(&message), ROUND_WAIT);
+                .call_voter(CellId::HOME, url, HOME_PATH, Some(&message), ROUND_TIMEOUT);
         match asked.await {
             Ok(IgnoredAny) => Ok(None),
             // A home of 0.2.0 refuses every request from an epoch before the cell's last rejoin.
@@ -104,7 +104,7 @@ impl Cluster {
         let members = self.cell.voters().unwrap_or_default();
         for voter in &listed.voters {
             if members.iter().all(|member| member.node != voter.node)
-                && let Ok(settings) = self.settings_of(listed.id, &voter.url).await
+                && let Ok(settings) = self.fetch_settings(listed.id, &voter.url).await
             {
                 return Some(settings.position.epoch);
             }
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// Asks which databases of this cell have arrived in another.
-    async fn arrivals_at(
+    async fn fetch_arrivals(
         &self,
         cell: CellId,
         url: &str,
@@ -127,7 +127,7 @@ impl Cluster {
         let message = (inquiry.cluster, Step::Stays(uuids));
         let asked = self
             .directory
-            .call_voter(cell, url, STEP_PATH, Some(&message), ROUND_WAIT);
+            .call_voter(cell, url, STEP_PATH, Some(&message), ROUND_TIMEOUT);
         let stays: Vec<Stay> = asked.await?;
         let arrival = |Stay { moves, from }| {
             let from = from.filter(|from| from.cell == inquiry.cell)?;

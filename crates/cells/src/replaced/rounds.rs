@@ -1,7 +1,7 @@
-//! Asks the other cells for [`Evidence`], in rounds.
+//! Polls the other cells for [`Evidence`] that this cell was removed or replaced, or has stale data.
 //!
-//! The first round asks all cells. Later rounds ask those that have not answered yet, and the home. The home keeps asking
-//! all, and so does a voter that cannot reach the home.
+//! The first round queries all cells. Later rounds query only the home cell and the cells that have not responded yet. Voters of the
+//! home cell, and voters that cannot reach it, keep querying all cells.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::evidence::{COLLECTED_PATH, EVIDENCE_PATH, Evidence, Inquiry};
-use crate::waits::{PAUSE_MAX, ROUND_WAIT};
+use crate::waits::{PAUSE_MAX, ROUND_TIMEOUT};
 
 /// How long to wait for a cell's last known leader before trying its other voters.
-const LEADER_WAIT: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between retries at a voter that is not the leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,8 @@ impl Cluster {
             let asked: Vec<_> = others
                 .filter(|cell| asks_all || *cell == CellId::HOME || !leaders.contains_key(cell))
                 .collect();
-            let ask = |cell: &CellId| timeout(ROUND_WAIT, self.ask_cell(*cell, leaders.get(cell)));
+            let ask =
+                |cell: &CellId| timeout(ROUND_TIMEOUT, self.ask_cell(*cell, leaders.get(cell)));
             let found = join_all(asked.iter().map(ask)).await;
             if !asked.is_empty() && !found.iter().any(|it| matches!(it, Ok(Some(_)))) {
                 let own = self.directory.urls(self.own());
@@ -60,7 +61,7 @@ impl Cluster {
         let wants_arrivals = last_leader.is_none();
         if let Some(url) = last_leader {
             let asked = self.ask_voter(cell, url, wants_arrivals);
-            if matches!(timeout(LEADER_WAIT, asked).await, Ok(Ok(()))) {
+            if matches!(timeout(LEADER_TIMEOUT, asked).await, Ok(Ok(()))) {
                 return Some(url.clone());
             }
         }
@@ -87,7 +88,7 @@ impl Cluster {
         let (own, inquiry) = (self.own(), self.inquiry(Epoch::FIRST, false)?);
         let asked =
             self.directory
-                .call_voter(own, url, COLLECTED_PATH, Some(&inquiry), LEADER_WAIT);
+                .call_voter(own, url, COLLECTED_PATH, Some(&inquiry), LEADER_TIMEOUT);
         let collected: Vec<Evidence> = asked.await?;
         for evidence in collected {
             self.collected
@@ -117,9 +118,9 @@ impl Cluster {
         let seen = self.seen.lock().get(&cell).map(|it| it.epoch);
         let rejoined = self.later_epoch(cell, Epoch::FIRST).await?;
         let inquiry = self.inquiry(seen.max(rejoined).unwrap_or(Epoch::FIRST), wants_arrivals)?;
-        let asked = self
-            .directory
-            .call_voter(cell, url, EVIDENCE_PATH, Some(&inquiry), ROUND_WAIT);
+        let asked =
+            self.directory
+                .call_voter(cell, url, EVIDENCE_PATH, Some(&inquiry), ROUND_TIMEOUT);
         let evidence: Evidence = match asked.await {
             Err(VoterError::UnknownRoute) => self.ask_older_voter(cell, url, &inquiry).await?,
             answer => answer?,

@@ -1,10 +1,7 @@
-//! The edits that turn one version of a page into the next.
+//! A binary diff of two versions of a page, as a list of edits.
 //!
-//! An edit overwrites a range, with new bytes or with bytes from elsewhere in the old version. The second kind keeps
-//! the edits short when SQLite defragments a page, which moves all its rows.
-//!
-//! Note: zstd with the old version as its dictionary would index that version for each page. Here the usual update is
-//! one comparison.
+//! An edit overwrites a range, with new bytes or with bytes from elsewhere in the old version. The second kind keeps the diff short
+//! when SQLite defragments a page, which moves all its rows. Unlike zstd with a dictionary, a typical update builds no index.
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +15,7 @@ const MOVED: usize = 1 << 15;
 /// Fewer equal bytes than this are not worth another edit.
 const WORD_BYTES: usize = 8;
 /// The search for moved bytes starts after this many mismatches.
-const SEARCH_FROM: usize = 24;
+const SEARCH_AFTER_MISSES: usize = 24;
 /// The search's step size grows after every run of this many unmatched bytes.
 const SPEED_UP_BYTES: usize = 128;
 const INDEX_BITS: u32 = 10;
@@ -132,7 +129,7 @@ impl Search<'_> {
             return Some(at);
         }
         self.misses += 1;
-        if self.misses < SEARCH_FROM {
+        if self.misses < SEARCH_AFTER_MISSES {
             return None;
         }
         let index = self.index.get_or_insert_with(|| {

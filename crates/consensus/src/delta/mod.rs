@@ -1,15 +1,15 @@
-//! Deltas: transaction records as their differences from earlier ones, in a segment of the log or on a connection.
+//! Delta encoding of transaction records, to shrink the Raft log and the traffic between voters.
 //!
-//! An [`Encoder`] and its [`Decoder`] keep the last version of recent pages in numbered *slots*. For each page, a delta
-//! names a slot and has the [`edits`] to it. A page that no slot holds *resets* one: its edits apply to zeros. A
-//! record's answer counts as further pages.
+//! A transaction usually changes few bytes of a page. So an [`Encoder`] and its [`Decoder`] both cache the last version of recent
+//! pages in numbered *slots*, and a delta has only each page's slot number and [`edits`]. For an uncached page, a slot is first
+//! *reset* to zeros. The client's response, which is part of the record, is encoded like further pages.
 //!
-//! - The decoder must see the deltas in the order in which they were made, even those of truncated entries.
-//! - Only the encoder chooses slots. So a new encoder may take over at any point, as after a restart.
-//! - A delta depends only on earlier ones of its own database.
-//! - The record's own CRC verifies the result. After a lost delta, the decoder refuses those that depend on it.
+//! - The decoder must see all deltas in order, even those of entries that Raft later truncated.
+//! - Only the encoder assigns slots. So a new encoder may take over at any point, as after a restart.
+//! - A delta depends only on earlier deltas of the same database.
+//! - The record's CRC verifies the result. If a delta is lost, those that depend on it fail to decode.
 //!
-//! The bytes are in `docs/internals/formats/log.md`, and the reasons in `docs/internals/decisions/0011-log-deltas.md`.
+//! The layout is in `docs/internals/formats/log.md`, and the reasons in `docs/internals/decisions/0011-log-deltas.md`.
 
 mod edits;
 #[cfg(test)]
@@ -29,7 +29,7 @@ use crate::codec::{StoredPayload, damaged, get_payload, put_payload, take};
 use crate::entry::Proposal;
 use crate::entry::command::is_moved;
 
-/// The payload kind of a delta. No entry in memory has it.
+/// The payload kind of a delta. It appears only on disk and on the wire: entries in memory are already decoded.
 pub(crate) const KIND_DELTA: u8 = 20;
 /// The size of a transaction record's header. A delta begins with the same header.
 pub(crate) const HEADER_BYTES: usize = 112;
@@ -40,7 +40,7 @@ const PAGE_COUNT_AT: usize = 100;
 const ANSWER_BYTES_AT: usize = 104;
 /// Largest record that becomes a delta.
 const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Slots of an encoder or decoder, for all databases together: 32 MiB once all are used.
+/// The most pages that an encoder or decoder caches, for all databases together: 32 MiB.
 const SLOTS_MAX: usize = 8192;
 /// The flag in a slot number that makes the decoder clear the slot first.
 const RESET: usize = 1 << 15;

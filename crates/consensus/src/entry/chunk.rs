@@ -1,11 +1,9 @@
-//! Splits a command that is too large for one entry into chunks.
+//! Splits a command that is too large for one Raft log entry into chunks.
 //!
-//! An entry of 256 MiB would delay everything behind it, even the responses to heartbeats, and no deadline of a message
-//! would suit it. So a command above [`crate::ConsensusConfig::entry_bytes_max`] becomes several entries with the same
-//! number. It takes effect at its last chunk, as if it were that one entry. The earlier chunks change nothing.
+//! A huge entry would delay everything behind it, even heartbeat responses, and exceed message timeouts. So a command above
+//! [`crate::ConsensusConfig::entry_bytes_max`] becomes several entries. It takes effect only when its last chunk is applied.
 //!
-//! The number identifies a command within its term, and comes from a counter at the leader. Without it, the last chunk of a command
-//! could complete another command of the same length whose own last chunk was refused.
+//! Each chunk carries its command's number, unique within the term, so that chunks of different commands are never joined.
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_protocol::transaction::{RECORD_BYTES_MAX, RecordBytes, TRANSACTION_BYTES_MAX};

@@ -46,15 +46,15 @@ pub(crate) const KIND_CHUNK: u8 = 17;
 pub(crate) const KIND_INTERLEAVED: u8 = 18;
 /// A record for which [`is_copy`] holds. It has its own kind so that older programs refuse it.
 pub(crate) const KIND_COPY: u8 = 19;
-/// A record for which [`is_moved`] holds. Older programs must refuse it, because they would skip its requests.
+/// The entry kind of a transaction for which [`is_moved`] holds. Older releases reject it; they would lose its request ids.
 const KIND_MOVED: u8 = 21;
 
-/// The first bytes of an encoded request table. No answer to a client begins with them.
-pub(crate) const TABLE_MAGIC: &[u8; 8] = b"TMREQ\0\0\x01";
+/// The prefix of an encoded request table, which deduplicates retries. No response to a client begins with it.
+pub(crate) const REQUEST_TABLE_MAGIC: &[u8; 8] = b"TMREQ\0\0\x01";
 
-/// Whether this record brings pages from another cell. It has a request table in place of an answer.
+/// Whether this transaction is part of a move from another cell. Its `answer` field then holds recent request ids.
 pub(crate) fn is_moved(transaction: &Transaction) -> bool {
-    transaction.header().request.is_none() && transaction.answer().starts_with(TABLE_MAGIC)
+    transaction.header().request.is_none() && transaction.answer().starts_with(REQUEST_TABLE_MAGIC)
 }
 
 /// Whether this is the record of [`Command::of_copy`]. It cannot be applied, because it lacks its pages.
@@ -64,8 +64,8 @@ pub fn is_copy(transaction: &Transaction) -> bool {
 }
 
 impl Command {
-    /// The first transaction of a database whose pages the voters have copied from `origin`. It names the origin in place
-    /// of an answer.
+    /// Builds the first transaction of a database that each voter has copied locally from `origin`. It has no pages, and its `answer`
+    /// field names the origin.
     pub fn of_copy(
         database: LocalId,
         origin: Origin,

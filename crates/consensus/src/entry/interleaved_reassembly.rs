@@ -1,13 +1,10 @@
-//! Reassembles a command whose chunks have other commands between them, in a file.
+//! Reassembles a very large command, whose chunks are interleaved with other entries in the Raft log.
 //!
-//! Invariants:
-//!
-//! - At most one command is incomplete, and the log alone decides what becomes of it. The first chunk of another
-//!   command replaces it, and an entry of another term discards it. A chunk that does not continue it, or repeats one,
-//!   changes nothing. So the leader may send chunks again from the first that was refused.
-//! - The persisted state never has the first chunk without the last. Until the last, the state machine reports the entry before the
-//!   first. Other commands follow that entry, and the [`crate::Manifest`] shows which of them its files have.
-//! - Reassembly needs hardly any memory. Each chunk is checked as it comes, and goes to a [`Spill`] file.
+//! - At most one command is incomplete. It is discarded by the first chunk of another command, or by an entry of another term.
+//! - Duplicate and out-of-order chunks are ignored, so the leader may safely propose chunks again.
+//! - While a command is incomplete, the persisted log index stays before its first chunk, so a restart replays all chunks. The
+//!   [`crate::Manifest`] shows which later commands the database files already contain.
+//! - Each chunk is verified and written to a temporary [`Spill`] file, so reassembly needs little memory.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +20,7 @@ use super::command::{Command, CommandError};
 use super::reassembly::Reassembled;
 use crate::Disk;
 
-/// The command that this node is interleaving as leader. It need not be reassembled here.
+/// The large command that this node is proposing in chunks as leader. It is kept whole, so the leader skips reassembly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnCommand(Arc<Mutex<Option<(Term, u64, Command)>>>);
 
@@ -92,7 +89,7 @@ impl<P> InterleavedReassembly<P> {
     }
 
     /// Notes an entry of `term`, and discards an incomplete command from another term.
-    pub(crate) fn pass(&mut self, term: Term) {
+    pub(crate) fn observe(&mut self, term: Term) {
         if self.open.as_ref().is_some_and(|open| open.term != term) {
             self.discard();
         }
@@ -114,7 +111,7 @@ impl<P> InterleavedReassembly<P> {
         chunk: Chunk,
         before: impl FnOnce() -> P,
     ) -> io::Result<Reassembled> {
-        self.pass(term);
+        self.observe(term);
         let is_known = |open: &Incomplete<P>| open.next.number == chunk.number;
         if chunk.offset == 0 && !self.open.as_ref().is_some_and(is_known) {
             self.discard();

@@ -54,7 +54,7 @@ impl Proposal {
 
     /// Returns the disk space that a chunk's command still needs: the later chunks in the log and in a temporary file, and the whole
     /// command in the WAL.
-    pub(crate) fn later_disk_bytes(&self) -> u64 {
+    pub(crate) fn remaining_disk_bytes(&self) -> u64 {
         match self {
             Self::Whole(_) => 0,
             Self::Chunk(chunk) | Self::Interleaved(chunk) => {

@@ -1,21 +1,16 @@
-//! Reassembles a command from contiguous chunks, in memory.
+//! Reassembles, in memory, a large command that was split into consecutive Raft log entries (chunks).
 //!
-//! Contiguous chunks delay other writes for as long as the log needs for their bytes. So they serve for commands of
-//! medium size, and for larger ones only if a member cannot read [interleaved](super::interleaved_reassembly) chunks.
+//! Consecutive chunks block other writes until all are logged. So the largest commands use
+//! [interleaved](super::interleaved_reassembly) chunks instead, if all members support those.
 //!
-//! Invariants:
-//!
-//! - [`crate::Consensus::propose`] submits all chunks under a lock that excludes other proposals. So only Raft's own
-//!   entries lie between them, and at most one command is incomplete at a time.
-//! - The log alone decides what becomes of an incomplete command. It is discarded at the first entry that cannot belong
-//!   to it: one of another term, a whole command, a chunk of another number, or a chunk at the wrong offset. All nodes
-//!   see the same entries, so all discard it at the same one.
-//! - A chunk may be missing, because the leader's lease was stale for a moment. The next chunk is then at the wrong
-//!   offset, so the command never takes effect, and its proposal is refused with certainty.
-//! - The persisted state never ends between the chunks of a command. While a command is incomplete, the state machine reports the
-//!   entry before its first chunk. No other command follows that entry.
-//! - Memory holds the chunks of one command, at most [`super::chunk::COMMAND_BYTES_MAX`], and as much again while they
-//!   are joined. The node that split the command joins nothing, as long as the log's cache has the first chunk.
+//! - [`crate::Consensus::propose`] submits all chunks under a lock. So only blank and membership entries lie between them, and at
+//!   most one command is incomplete at a time.
+//! - An incomplete command is discarded at the first entry that cannot continue it: an entry of another term or command, or a chunk
+//!   at the wrong offset. This depends only on the log, so all nodes agree.
+//! - A leader whose lease has briefly expired may reject one chunk. The next is then at the wrong offset, so the proposal fails.
+//! - While a command is incomplete, the persisted log index stays before its first chunk, so a restart replays all chunks.
+//! - The chunks take at most [`super::chunk::COMMAND_BYTES_MAX`] of memory, and twice that while they are joined. The proposing node
+//!   reuses the original command instead, if the first chunk is still in the log's cache.
 
 use bytes::BytesMut;
 use tidemark_protocol::Term;
@@ -46,7 +41,7 @@ impl<P> Reassembly<P> {
     }
 
     /// Notes a blank or membership entry of `term`, and discards an incomplete command from another term.
-    pub(crate) fn pass(&mut self, term: Term) {
+    pub(crate) fn observe(&mut self, term: Term) {
         if self.open.as_ref().is_some_and(|open| open.term != term) {
             self.discard();
         }
@@ -202,7 +197,7 @@ mod tests {
         let mut effects = Vec::new();
         for (index, (term, proposal)) in log.iter().enumerate().skip(from) {
             match proposal {
-                None => reassembly.pass(*term),
+                None => reassembly.observe(*term),
                 Some(Proposal::Whole(command)) => {
                     reassembly.discard();
                     effects.push((index, command.clone()));
@@ -281,8 +276,8 @@ mod tests {
 
     const KIND: u8 = crate::entry::command::KIND_CHUNK;
 
-    /// The lease was stale for a moment. So the first command's last chunk is refused, and all chunks of the second but
-    /// its last. Both have the same length and term.
+    /// While the lease has briefly expired, the leader rejects one command's last chunk, and all but the last chunk of the next. The
+    /// remaining chunks would fit together, since both commands have the same length and term.
     #[test]
     fn the_last_chunk_of_another_command_completes_nothing() {
         let (first, second) = (chunks(1, 1), chunks(2, 2));

@@ -1,9 +1,9 @@
-//! The log in memory: its state, the location of each entry, and the newest entries themselves.
+//! The in-memory part of the Raft log: its state, the file offset of each entry, and a cache of the newest entries.
 //!
-//! An entry stays in memory at least until it is synced. So an entry that is not cached is always in a file.
+//! An entry stays cached at least until it is synced. So an entry that is not cached is always in a file.
 //!
-//! Offsets count the bytes in the files. *Whole* bytes count each delta as the record that it stands for. They measure
-//! memory and the work of a replay, so the bounds of the log are in whole bytes.
+//! Entries may be stored delta-encoded, so there are two sizes. Offsets count bytes on disk. Names with `whole` count decoded bytes,
+//! which reflect memory use and replay time. The log's size limits use decoded bytes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +21,7 @@ pub(crate) struct Contents {
     options: LogOptions,
     state: LogState,
     /// The entries, without a gap.
-    entries: VecDeque<Slot>,
+    entries: VecDeque<EntryLocation>,
     /// The payloads of the newest entries.
     cached: VecDeque<StoredPayload>,
     cached_bytes: Reservation,
@@ -36,7 +36,7 @@ pub(crate) struct Contents {
     synced: u64,
     /// Offset after the last delta, even a truncated one.
     deltas_end: u64,
-    whole: WholeOffsets,
+    whole: DecodedOffsets,
     /// The value of `end` when a purged segment was last dropped.
     dropped_at: u64,
     /// The delta encoder, which holds the pages that this process wrote to the open segment.
@@ -46,7 +46,7 @@ pub(crate) struct Contents {
 
 /// Log offsets that count each delta at its decoded size, from the first segment that existed at startup.
 #[derive(Default)]
-struct WholeOffsets {
+struct DecodedOffsets {
     /// The first entry that was not yet purged at startup.
     first: u64,
     /// The beginning of the open segment.
@@ -58,7 +58,7 @@ struct WholeOffsets {
 
 /// The location of an entry in the log's files.
 #[derive(Clone, Copy)]
-struct Slot {
+struct EntryLocation {
     id: StoredLogId,
     offset: u64,
     bytes: u64,
@@ -81,7 +81,7 @@ struct ClosedSegment {
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(super) steps: Vec<Step>,
-    /// Offsets of the segments that can be removed once the steps are durable, oldest first.
+    /// The offsets of the segments to remove once the writes in `steps` are durable, oldest first.
     pub(super) purged: Vec<u64>,
     /// No file of a segment that begins before this offset may be kept for reuse.
     pub(super) erased_before: Option<u64>,
@@ -113,7 +113,7 @@ impl Contents {
             synced: begins,
             deltas_end: begins,
             dropped_at: begins,
-            whole: WholeOffsets::default(),
+            whole: DecodedOffsets::default(),
             encoder: Encoder::default(),
             changes: Changes::default(),
         }
@@ -148,8 +148,8 @@ impl Contents {
             .front()
             .map_or(self.whole.end, |slot| slot.whole_offset);
         let committed = self.place_of(self.state.committed.map_or(0, |id| id.index + 1));
-        let first = committed.max(self.places_before(self.options.cache.size() as u64));
-        let read = (first..self.uncached()).map(|place| self.read_file(place, &mut cursor));
+        let first = committed.max(self.entries_before(self.options.cache.size() as u64));
+        let read = (first..self.uncached_count()).map(|place| self.read_file(place, &mut cursor));
         for payload in read.collect::<io::Result<Vec<_>>>()?.into_iter().rev() {
             self.cached_bytes.grow(memory_of(&payload));
             self.cached.push_front(payload);
@@ -181,7 +181,7 @@ impl Contents {
         self.index_record(&record, payload)?;
         self.changes.steps.push(Step::Write(record));
         if self.end - self.open >= self.options.segment_bytes
-            || self.whole.end - self.whole.open >= self.options.segment_whole_bytes()
+            || self.whole.end - self.whole.open >= self.options.segment_decoded_bytes()
         {
             self.begin_segment()?;
         }
@@ -249,7 +249,7 @@ impl Contents {
         self.state.apply(record);
         if let Record::Entry(id, _) | Record::Delta(id, _) = record {
             let is_delta = matches!(record, Record::Delta(..));
-            self.entries.push_back(Slot {
+            self.entries.push_back(EntryLocation {
                 id: *id,
                 offset,
                 bytes,
@@ -307,7 +307,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         debug_assert!(offset <= self.end, "synced {offset} of {}", self.end);
         self.synced = offset;
         self.whole.synced = self.whole.taken;
-        while let Some(oldest) = self.entries.get(self.uncached())
+        while let Some(oldest) = self.entries.get(self.uncached_count())
             && oldest.offset < self.synced
             && (self.cached_bytes.amount() > self.options.cache.size()
                 || self.cached.len() as u64 > self.options.cache_entries)
@@ -316,13 +316,13 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         }
     }
 
-    /// Moves the cursor a step towards the first delta that reading these entries would decode. Returns whether the cursor has
-    /// arrived, so that [`Contents::read`] costs no more than the entries themselves.
+    /// Decodes a bounded number of the earlier deltas that these entries depend on. Returns true once none are left, so that
+    /// [`Contents::read`] only has to decode the entries themselves.
     pub(crate) fn seek(&self, start: u64, end: u64, cursor: &mut Cursor) -> io::Result<bool> {
-        let places = self.place_of(start)..self.place_of(end).min(self.uncached());
+        let places = self.place_of(start)..self.place_of(end).min(self.uncached_count());
         let mut slots = places.map(|place| self.entries[place]);
         match slots.find(|slot| slot.is_delta && !cursor.holds(slot.offset)) {
-            Some(slot) => self.in_file(slot, cursor, Cursor::step_towards),
+            Some(slot) => self.with_location(slot, cursor, Cursor::step_towards),
             None => Ok(true),
         }
     }
@@ -334,7 +334,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
         end: u64,
         cursor: &mut Cursor,
     ) -> impl Iterator<Item = io::Result<(StoredLogId, StoredPayload)>> {
-        let uncached = self.uncached();
+        let uncached = self.uncached_count();
         if self.place_of(start) > uncached + self.cached.len() / 2 {
             // The reader is well inside the cache, so free its cursor. A reader at the cache's edge may fall behind again.
             *cursor = Cursor::default();
@@ -358,7 +358,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
     }
 
     /// The number of entries that are only in the files.
-    fn uncached(&self) -> usize {
+    fn uncached_count(&self) -> usize {
         self.entries.len() - self.cached.len()
     }
 
@@ -370,23 +370,23 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
     }
 
     /// The number of entries that begin at least `bytes` before the end, counting deltas at their decoded size.
-    fn places_before(&self, bytes: u64) -> usize {
+    fn entries_before(&self, bytes: u64) -> usize {
         self.entries
             .partition_point(|slot| self.whole.end - slot.whole_offset >= bytes)
     }
 
     fn read_file(&self, place: usize, cursor: &mut Cursor) -> io::Result<StoredPayload> {
         let slot = self.entries[place];
-        self.in_file(slot, cursor, |cursor, at| match cursor.read(at)? {
+        self.with_location(slot, cursor, |cursor, at| match cursor.read(at)? {
             (id, payload) if id == slot.id => Ok(payload),
             _ => Err(damaged("another entry")),
         })
     }
 
     /// Runs `read` on the location of an entry, and adds the location to any error.
-    fn in_file<T>(
+    fn with_location<T>(
         &self,
-        slot: Slot,
+        slot: EntryLocation,
         cursor: &mut Cursor,
         read: impl FnOnce(&mut Cursor, &Location<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
@@ -422,7 +422,7 @@ is_membership: matches!(record, Record::Entry(_, payload) if payload.is_membersh
 
     /// The last entry that is followed by at least `bytes`, counting deltas at their decoded size.
     pub(crate) fn index_before(&self, bytes: u64) -> Option<u64> {
-        let place = self.places_before(bytes).checked_sub(2)?;
+        let place = self.entries_before(bytes).checked_sub(2)?;
         Some(self.entries[place].id.index)
     }
 

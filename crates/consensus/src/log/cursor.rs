@@ -1,8 +1,7 @@
-//! Reads the entries that are no longer in memory.
+//! Reads Raft log entries from the segment files, once they are evicted from the cache.
 //!
-//! A delta needs all deltas before it in its segment. So each reader of the log keeps a cursor, and a sequential read decodes each
-//! record once. Seeking back restarts at the start of the segment, except for the last entries that were read: a leader asks for
-//! these again and again while a follower is down.
+//! Decoding a delta-encoded entry needs all earlier deltas of its segment. So each reader keeps its decoder in a cursor, and seeking
+//! back restarts at the segment's start. The cursor also caches the last entries, which a leader rereads while a follower is down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +17,7 @@ use crate::delta::Decoder;
 /// The bytes of records that one step of a seek scans.
 const STEP_BYTES: u64 = 256 << 10;
 /// The minimum read size, so that small records share a system call.
-const AHEAD_BYTES: u64 = 64 << 10;
+const READ_AHEAD_BYTES: u64 = 64 << 10;
 /// The size of the cache of decoded entries: enough for two messages to a follower.
 const RECENT_BYTES_MAX: u64 = 8 << 20;
 
@@ -106,7 +105,7 @@ impl Cursor {
             (self.recent, self.recent_bytes) = Default::default();
         }
         if self.decoded.start != to.segment || self.decoded.end > to.offset {
-            // The decoder needs no reset: a segment's deltas reset each slot before they use it.
+            // The decoder's cached pages need no clearing: a segment's deltas never depend on an earlier segment.
             self.decoded = to.segment..to.segment;
         }
         let from = self.decoded.end;
@@ -148,7 +147,7 @@ impl Reader {
                 Some(same) if same.0 == of.segment => same,
                 open => open.insert((of.segment, segment::path(of.directory, of.segment).open()?)),
             };
-            let ahead = of.durable.saturating_sub(offset).min(AHEAD_BYTES);
+            let ahead = of.durable.saturating_sub(offset).min(READ_AHEAD_BYTES);
             let mut buffer = vec![0; size(length.max(ahead))?];
             let kept = if held.contains(&offset) {
                 held.end - offset

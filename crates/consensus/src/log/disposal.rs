@@ -1,11 +1,9 @@
-//! Frees the space of purged segments without delaying flushes.
+//! Frees the disk space of purged Raft log segments without delaying flushes.
 //!
-//! Removing the last reference to a file frees its blocks and its cache. That takes some 50 ms per segment, during
-//! which no write would be answered. So a segment is held open while it is unlinked, and a separate thread then shrinks
-//! it in steps.
+//! Deleting a segment file takes about 50 ms, which would stall all writes. So the file is held open while it is unlinked, and a
+//! background thread then truncates it gradually. If that thread fails, closing the file frees the rest.
 //!
-//! Nothing depends on that thread: if it fails, closing the file frees it. A file that has another name, such as a
-//! backup's hard link, is never changed.
+//! A file with another hard link, such as a backup's, is never truncated.
 
 use std::time::Duration;
 use std::{io, thread};
@@ -14,12 +12,12 @@ use tidemark_host::{DiskFile, DiskPath, Mode};
 
 /// The most unlinked segments that are held open at a time. Each takes a file handle.
 const SEGMENTS_MAX: usize = 64;
-/// Bytes freed in one step. A disk that is discarding freed blocks does nothing else meanwhile.
+/// The bytes freed by one truncation. Kept small, because the disk stalls other I/O while it discards freed blocks.
 const STEP_BYTES: u64 = 4 << 20;
 /// Pause between two steps.
 const PAUSE: Duration = Duration::from_millis(2);
 
-pub(super) fn has_other_names(path: &DiskPath) -> io::Result<bool> {
+pub(super) fn is_hard_linked(path: &DiskPath) -> io::Result<bool> {
     Ok(path.metadata()?.links > 1)
 }
 

@@ -1,22 +1,18 @@
-//! Writes records to the segments, and makes them durable.
+//! Writes the Raft log's records to its segment files, and syncs them.
 //!
-//! A sync of a file that has grown also commits the file system's journal, which doubles its time. So records are written
-//! over bytes that the file has already:
+//! Syncing a file that has grown also commits the file system's journal, which doubles the time. So writes avoid growing the file:
 //!
-//! - A purged segment is kept as a *spare* unless the disk is full, and becomes a later segment under a new [`Salt`].
+//! - A purged segment's file is kept as a *spare*, unless the disk is full, and is reused for a later segment with a new [`Salt`].
 //! - Without a spare, small writes that reach the end of the file preallocate more of it with zeros.
 //!
-//! # What is on disk when
+//! # Crash safety
 //!
-//! - All records are durable when [`Files::write`] returns.
-//! - A segment is truncated to its records and synced before the next one has its name. So only the last segment can be torn, or have
-//!   other bytes after its records. [`super::tail`] cuts both off at the next start.
-//! - A spare's first record is replaced and synced before it gets a segment's name. So its old records are never read.
-//! - `log.synced` is durably past a state record that allows deltas before anything after that record is acknowledged.
-//!   An older program cannot read the record, and would otherwise cut it off as a torn end, with all that follows.
+//! - All records are durable when [`Files::write`] returns. After an error, the log must be reopened.
+//! - A segment is trimmed and synced before the next is created. So only the last can end in garbage, which [`super::tail`] removes.
+//! - A spare's first record is overwritten and synced before the file is renamed. So its old records are never read.
+//! - Older releases cannot parse a record that enables delta encoding, and would truncate it as a torn write. So such a record is
+//!   durably marked as synced in `log.synced` before later writes are acknowledged.
 //! - A segment is unlinked or renamed only after its purge record is durable. The directory is synced before the file changes.
-//!
-//! After an error the files' content is unknown: the log has to be opened again.
 
 use std::io;
 
@@ -31,12 +27,12 @@ use super::{disposal, segment};
 const SPARES_MAX: usize = 6;
 /// Bytes of records that are buffered for one write call.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The least and most zeros to preallocate; in between, the file doubles. The flush that writes them takes longer.
-const AHEAD_BYTES: (u64, u64) = (16 << 10, 128 << 10);
-/// The zeros for one write call. Linux caches a file in pieces as large as its writes, and each later write dirties a whole piece.
+/// The minimum and maximum bytes to preallocate. Within them, the file size doubles. More would slow down the flush.
+const PREALLOCATE_BYTES: (u64, u64) = (16 << 10, 128 << 10);
+/// Zeros are written 4 KiB at a time. Larger writes create larger page cache folios, which each small write would dirty whole.
 static ZEROS: [u8; 4 << 10] = [0; _];
 /// Writes of at least this size skip preallocation, which would cost more than it saves.
-const LARGE_BYTES: usize = 64 << 10;
+const LARGE_WRITE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Files {
     directory: DiskPath,
@@ -139,8 +135,8 @@ impl Files {
         open.file.write_all_at(buffer, open.used)?;
         if used > open.length {
             open.length = used;
-            let ahead = used.clamp(AHEAD_BYTES.0, AHEAD_BYTES.1);
-            while buffer.len() < LARGE_BYTES && open.length < used + ahead {
+            let ahead = used.clamp(PREALLOCATE_BYTES.0, PREALLOCATE_BYTES.1);
+            while buffer.len() < LARGE_WRITE_BYTES && open.length < used + ahead {
                 open.file.write_all_at(&ZEROS, open.length)?;
                 open.length += ZEROS.len() as u64;
             }
@@ -190,31 +186,34 @@ impl Files {
     }
 
     fn remove(&mut self, purged: &[u64]) -> io::Result<()> {
-        let mut unnamed = Vec::new();
-        let has_room = self.directory.space().is_ok_and(|it| it.for_growth() > 0);
+        let mut unlinked = Vec::new();
+        let has_room = self
+            .directory
+            .space()
+            .is_ok_and(|it| it.free_for_growth() > 0);
         for &begins in purged {
             let path = segment::path(&self.directory, begins);
             let may_stay = has_room && begins >= self.erased_before;
-            if may_stay && self.spares.len() < SPARES_MAX && !disposal::has_other_names(&path)? {
+            if may_stay && self.spares.len() < SPARES_MAX && !disposal::is_hard_linked(&path)? {
                 let spare = path.with_extension(segment::SPARE);
                 path.rename(&spare)?;
                 self.spares.push(spare);
             } else {
-                disposal::unlink(&path, &mut unnamed)?;
+                disposal::unlink(&path, &mut unlinked)?;
             }
         }
         self.directory.sync()?;
-        disposal::free(unnamed);
+        disposal::free(unlinked);
         Ok(())
     }
 
     fn remove_spares(&mut self) -> io::Result<()> {
-        let mut unnamed = Vec::new();
+        let mut unlinked = Vec::new();
         for spare in std::mem::take(&mut self.spares) {
-            disposal::unlink(&spare, &mut unnamed)?;
+            disposal::unlink(&spare, &mut unlinked)?;
         }
         self.directory.sync()?;
-        disposal::free(unnamed);
+        disposal::free(unlinked);
         Ok(())
     }
 

@@ -45,7 +45,7 @@ impl Default for FlushStats {
 
 impl FlushStats {
     /// Records a flush. The histograms leave out flushes that held no entry.
-    pub(crate) fn done(&self, entries: u64, bytes: u64, took: Duration) {
+    pub(crate) fn record_flush(&self, entries: u64, bytes: u64, took: Duration) {
         if entries > 0 {
             self.entries.observe(entries as f64);
             self.seconds.observe(took.as_secs_f64());

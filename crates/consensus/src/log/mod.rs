@@ -1,20 +1,18 @@
-//! The log on disk. [`store`] implements openraft's traits and runs the log's thread. The other files depend on neither.
+//! The Raft log on disk, as a series of segment files. Only [`store`] implements openraft's traits and runs the flush thread.
 //!
-//! The log has two halves, so that an append never waits for the disk:
+//! A write has two stages, so that an append never waits for the disk:
 //!
-//! 1. [`Contents`] checks each [`Record`], gives it an offset and keeps it in memory. From then on it can be read.
-//! 2. [`Contents::take`] returns what was written since the last call, and [`Files::write`] makes that durable.
+//! 1. [`Contents`] validates each [`Record`], assigns its offset and keeps it in memory. It is readable from then on.
+//! 2. [`Contents::take`] returns the new records, and [`Files::write`] makes them durable.
 //!
 //! ```text
 //! synced <= taken <= end          (offsets: bytes of all segments since the first)
 //! ```
 //!
-//! The files have transactions as [deltas](crate::delta), and memory has them whole. A delta depends only on records before it in its
-//! segment. So cutting a torn end or removing a segment harms no other record, and the replay after a crash has whole pages for a
-//! torn database. Truncated and purged entries stay in their segment, as bases for later deltas.
+//! On disk, transactions are stored as [deltas](crate::delta) against earlier records of the same segment, even truncated or purged
+//! ones. So each segment decodes to full pages on its own, without other segments or a database file that a crash may have torn.
 //!
-//! [`open_log`] builds both halves from what a stop or a crash left. The bytes are in `docs/internals/formats/log.md`,
-//! and `docs/internals/decisions/0004-log-flush.md` says why the log is our own.
+//! [`open_log`] recovers the log at startup. See `docs/internals/formats/log.md` and `docs/internals/decisions/0004-log-flush.md`.
 
 mod contents;
 mod cursor;

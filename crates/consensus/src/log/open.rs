@@ -23,11 +23,11 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
     create_directory(directory)?;
     let lock = lock(directory)?;
     let known = tail::LogEvidence {
-        synced: synced_before(directory)?,
+        synced: read_synced_offset(directory)?,
         is_used: options.is_used,
     };
     remove_spares(directory)?;
-    let mut last = tail::settle(directory, known)?;
+    let mut last = tail::repair(directory, known)?;
     if last.is_empty() {
         Record::State(LogState::default()).encode(Salt::default(), &mut last)?;
         segment::path(directory, 0).replace(&last)?;
@@ -42,11 +42,11 @@ pub(crate) fn open_log(options: &LogOptions) -> io::Result<(Contents, Files)> {
         contents.replay(begins, &path.read()?)?;
     }
     contents.replay(open, &last)?;
-    begins_where_purged(&contents)?;
+    check_no_gap(&contents)?;
     let salt = segment::salt(&last).unwrap_or_default();
     contents.end_replay(Cursor::with_segment(open, last))?;
     let mut files = Files::open(directory, open, salt, lock)?;
-    identify(&mut contents, options.node)?;
+    write_identity(&mut contents, options.node)?;
     files.write(contents.take())?;
     contents.note_synced(files.end());
     Ok((contents, files))
@@ -72,7 +72,7 @@ fn remove_spares(directory: &DiskPath) -> io::Result<()> {
 }
 
 /// Returns how far the log was synced before this start, if that is known.
-fn synced_before(path: &DiskPath) -> io::Result<Option<u64>> {
+fn read_synced_offset(path: &DiskPath) -> io::Result<Option<u64>> {
     match SyncedFile::read(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let log = path.display();
@@ -84,7 +84,7 @@ fn synced_before(path: &DiskPath) -> io::Result<Option<u64>> {
 }
 
 /// Refuses a log whose first segments are missing although their entries were not purged.
-fn begins_where_purged(log: &Contents) -> io::Result<()> {
+fn check_no_gap(log: &Contents) -> io::Result<()> {
     let state = log.state();
     let next = state.purged.map_or(0, |purged| purged.index + 1);
     let is_there = state.last.is_some_and(|last| last.index >= next);
@@ -107,7 +107,7 @@ fn create_directory(path: &DiskPath) -> io::Result<()> {
 }
 
 /// Records in a new log that it belongs to `node`.
-fn identify(log: &mut Contents, node: NodeId) -> io::Result<()> {
+fn write_identity(log: &mut Contents, node: NodeId) -> io::Result<()> {
     let mut state = log.state().clone();
     if state.identity.is_some() {
         return Ok(());

@@ -14,9 +14,9 @@ pub(crate) struct LogOptions {
     pub(crate) directory: DiskPath,
     /// The node that owns the log.
     pub(crate) node: NodeId,
-    /// The byte limit of the payload cache. Unsynced payloads stay cached beyond it.
+    /// The byte limit of the payload cache. Unsynced payloads are never evicted, so they may exceed it.
     pub(crate) cache: Pool,
-    /// The entry limit of the payload cache. Unsynced payloads stay cached beyond it.
+    /// The entry limit of the payload cache. Unsynced payloads are never evicted, so they may exceed it.
     pub(crate) cache_entries: u64,
     /// Size on disk at which a segment is closed.
     pub(crate) segment_bytes: u64,
@@ -25,9 +25,9 @@ pub(crate) struct LogOptions {
 }
 
 impl LogOptions {
-    /// The decoded size at which a segment is also closed. It limits what a reader must scan to reach an entry. Small segments get a
-    /// lower factor, because they are chosen for a log that is to be compacted often.
-    pub(super) fn segment_whole_bytes(&self) -> u64 {
+    /// Returns the limit on a segment's size after delta decoding, which bounds the work to read an entry. It is up to 8 times the
+    /// size on disk, and less for small segments, which are meant to be compacted often.
+    pub(super) fn segment_decoded_bytes(&self) -> u64 {
         let factor = (self.segment_bytes / SEGMENT_BYTES_MIN).clamp(1, 8);
         self.segment_bytes.saturating_mul(factor)
     }

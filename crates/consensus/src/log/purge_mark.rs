@@ -18,7 +18,7 @@ impl PurgeMark {
     }
 
     /// Whether the appends that follow `before` need entries that will be purged.
-    pub(crate) fn cuts_off(&self, before: Option<LogId>) -> bool {
+    pub(crate) fn needs_purged_entries(&self, before: Option<LogId>) -> bool {
         before.map_or(0, |before| before.index) < self.0.load(Ordering::Acquire)
     }
 }

@@ -1,7 +1,7 @@
-//! One record of the log, and the state of the log after it.
+//! One record in the Raft log's files (an entry, a vote, a commit mark, and so on), and the log's state after it.
 //!
-//! Trap: a record that is cut short must fail with `UnexpectedEof`, and a damaged one with any other kind. If it is
-//! unknown how far the log was synced, only that distinguishes a crash from damage.
+//! Decoding must report a truncated record as `UnexpectedEof`, and a corrupt one as any other error kind. Without the file
+//! `log.synced`, startup relies on that to distinguish a torn write from corruption.
 
 use std::io::{self, Write};
 
@@ -34,7 +34,7 @@ pub(crate) enum Record {
     Truncated(Option<StoredLogId>),
     /// Entries up to this one are gone.
     Purged(StoredLogId),
-    /// Begins each segment, so that the ones before it can be removed.
+    /// The log's full state. Each segment begins with one, so that earlier segments can be deleted.
     State(LogState),
 }
 

@@ -10,7 +10,7 @@ use super::record::{Record, Salt};
 pub(super) const SPARE: &str = "spare";
 
 /// How far to search a reused segment for its salt. More than the length of its longest record.
-const SALT_WITHIN_BYTES: usize = 2 << 20;
+const SALT_SEARCH_BYTES: usize = 2 << 20;
 
 /// The path of the segment that begins at this offset. Its name has twenty digits, in groups of three.
 pub(crate) fn path(log: &DiskPath, begins: u64) -> DiskPath {
@@ -62,7 +62,7 @@ pub(crate) fn is_unused(rest: &[u8], salt: Option<Salt>) -> bool {
     match salt.filter(|salt| *salt != Salt::default()) {
         None => rest.iter().all(|byte| *byte == 0),
         Some(Salt(salt)) => {
-            let mut near = rest.windows(4).take(SALT_WITHIN_BYTES);
+            let mut near = rest.windows(4).take(SALT_SEARCH_BYTES);
             near.all(|bytes| bytes != salt.to_be_bytes())
         }
     }

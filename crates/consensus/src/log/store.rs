@@ -187,12 +187,11 @@ impl LogStore {
         is_purged || log.id_at(id.index) == Some(StoredLogId::from(id))
     }
 
-    /// Cuts off a tail that contradicts `durable`. That happens when a snapshot replaced the tail, and the node crashed
-    /// before the log recorded it.
+    /// Truncates the log if it conflicts with `durable`, the last entry that the state machine has persisted. That happens if the
+    /// node crashed after installing a snapshot, but before truncating its log.
     ///
-    /// It cuts everything after the committed entries, because the tail's terms may be newer: a remainder before `durable` would be
-    /// mistaken for the end of the log.
-    pub(crate) fn cut_off_against(&self, durable: LogId) -> io::Result<()> {
+    /// All uncommitted entries are removed, even those before `durable`: one with a higher term would be taken for the log's end.
+    pub(crate) fn truncate_conflicting(&self, durable: LogId) -> io::Result<()> {
         self.write("truncate the log", |log, _| {
             let durable = StoredLogId::from(&durable);
             let state = log.state();
@@ -414,18 +413,17 @@ impl RaftLogReader<Cell> for LogStore {
         end: u64,
     ) -> io::Result<Vec<CellEntry>> {
         let mut entries = self.read(start, end, ReadBound::Batch).await?;
-        // The entry was purged while a follower's stream was ending. Return no entries rather than a gap, which the follower would
-        // accept as contiguous.
+        // If `start` was purged meanwhile, return no entries. A follower would accept later ones without noticing the gap.
         if entries.first().is_some_and(|first| first.index() != start) {
             entries.clear();
         }
         Ok(entries)
     }
 
-    /// Returns the entries to apply, with blanks in the place of commands.
+    /// Returns the entries to apply, with each command replaced by a blank entry to save memory.
     ///
-    /// openraft collects this stream whole, and a backlog may be larger than the memory. So the state machine reads the
-    /// commands itself, a batch at a time. openraft needs only the memberships, for its answers to their changes.
+    /// openraft buffers this whole stream, which may not fit in memory, but needs only the membership entries. The state machine
+    /// reads the real commands from the log itself, in batches.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -1,11 +1,10 @@
-//! The file `log.synced`, a lower bound on how far the log was synced. It distinguishes a torn write from damage.
+//! The file `log.synced` records how far the Raft log was synced, so that startup can distinguish a torn write from corruption.
 //!
-//! After each fsync of the log, the offset of its end overwrites this file, without a sync of its own. An offset counts the bytes of
-//! all segments since the first, as their names do, so it only grows. After a power failure the file may be behind or empty, but an
-//! offset in it is always a valid lower bound.
+//! After each fsync of the log, its end offset (counted across all segments) is written here, without another fsync. After a power
+//! failure the file may therefore be stale or empty, but its offset is never too high.
 //!
-//! A bad record from that offset on may never have been synced, and is cut off with all that follows ([`super::tail`]).
-//! A bad record before it was synced, so the log is refused. The bytes are in `docs/internals/formats/log.md`.
+//! An invalid record at or after that offset counts as torn, and the log is truncated there ([`super::tail`]). An invalid record
+//! before it is corruption, and the log fails to open. The layout is in `docs/internals/formats/log.md`.
 
 use std::io;
 

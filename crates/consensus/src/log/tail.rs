@@ -1,30 +1,23 @@
-//! Repairs a torn end of the log at startup, and makes the rest durable.
+//! Repairs the end of the Raft log at startup, in two steps.
 //!
-//! # Bytes that were never synced
+//! # Truncating a torn write
 //!
-//! After a power failure, any part of what was written since the last fsync may be missing. In its place the file shows
-//! zeros or older bytes, by whole sectors, with later parts after them. And after any crash the last segment has such
-//! bytes after its records ([`super::files`]).
+//! After a power failure, any sector written since the last fsync may hold zeros or old data. After any crash, the last segment may
+//! also end in preallocated space ([`super::files`]).
 //!
-//! [`super::synced`] gives a lower bound on how far the log was synced. If the first broken record begins there or
-//! later, it is cut off with all that follows: no entry or vote in that part was acknowledged. If it begins earlier, or
-//! the log ends earlier or is missing, acknowledged records are lost and the log is refused. Without that bound, only
-//! unused bytes are cut off, and a record that the end of the file cuts short.
+//! [`super::synced`] stores an offset up to which the log is known to be synced. If the first invalid record is at or after it, the
+//! log is truncated there. If the valid records end earlier, acknowledged data is lost, and the log fails to open. If the offset is
+//! unknown, only unused space and an incomplete last record are removed.
 //!
-//! # Bytes that may not have been synced
+//! # Syncing the rest
 //!
-//! Everything in the log counts as flushed once it is opened: a follower reports it to the leader, and a leader counts
-//! itself. But the last writes of the previous process may be only in the kernel's memory, because it was killed before
-//! its fsync or the fsync failed. After a failed fsync the kernel marks the pages clean. It still shows them to
-//! readers, and the next fsync succeeds without writing them. So the last segment is overwritten with its own bytes
-//! from that bound on, which makes those pages dirty again, and then synced. The bound moves only after an fsync has
-//! succeeded. Without it, the whole segment is overwritten.
+//! Raft treats the whole log as durable once it is open, but the previous process's last writes may be only in the page cache. A
+//! plain fsync is not enough: if an earlier one failed, the kernel has marked those pages clean. So the last segment is rewritten
+//! with its own bytes from the synced offset on (or entirely, if that is unknown), and then synced. The rewrite is in place, so it is
+//! crash-safe and needs no free space.
 //!
-//! The last segment is enough, because a segment is written only after the one before it was synced. If the last has no whole record,
-//! it is removed and the one before it counts as the last: the first release of 0.1.0 created a segment before it had synced the
-//! previous one.
-//!
-//! The rewrite is in place, so a crash leaves the same bytes and a full disk is no obstacle.
+//! Earlier segments were synced before the next one was written. A last segment without a valid record is removed, and the previous
+//! one is repaired instead, because release 0.1.0 could create a segment before it had synced the previous one.
 
 use std::io;
 
@@ -47,7 +40,7 @@ pub(super) struct LogEvidence {
 
 /// Cuts off the torn end of the segments in `directory`, and makes the rest durable. Returns the bytes of the last segment, or none
 /// for a new log. Blocks.
-pub(super) fn settle(directory: &DiskPath, known: LogEvidence) -> io::Result<Vec<u8>> {
+pub(super) fn repair(directory: &DiskPath, known: LogEvidence) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
     let mut empty = Vec::new();
     for (begins, segment) in segment::list(directory)?.into_iter().rev() {
@@ -144,7 +137,7 @@ mod tests {
         for (name, content) in &files {
             std::fs::write(directory.path().join(name), content).expect("written");
         }
-        settle(directory.path(), LogEvidence::default()).expect("settled");
+        repair(directory.path(), LogEvidence::default()).expect("settled");
         for (name, content) in files {
             let found = std::fs::read(directory.path().join(&name)).expect("still there");
             assert!(found == content, "{name} changed");
@@ -170,7 +163,7 @@ mod tests {
         bytes
     }
 
-    /// Runs `settle` on segments with these bytes. Returns their bytes afterwards (none if removed), or the error.
+    /// Runs `repair` on segments with these bytes. Returns their bytes afterwards (none if removed), or the error.
     fn settled(
         segments: &[(u64, &[u8])],
         synced: Option<u64>,
@@ -182,7 +175,7 @@ mod tests {
             std::fs::write(path(*begins), bytes).expect("written");
         }
         let known = LogEvidence { synced, is_used };
-        let result = settle(directory.path(), known).map_err(|error| error.to_string());
+        let result = repair(directory.path(), known).map_err(|error| error.to_string());
         let left = segments.iter().map(|(begins, bytes)| {
             let left = std::fs::read(path(*begins)).unwrap_or_default();
             assert!(result.is_ok() || left == *bytes, "refused and changed");
@@ -265,6 +258,6 @@ mod tests {
         assert!(settled(&[], Some(9), false).is_err());
         assert!(settled(&[(0, &[])], None, true).is_err());
         let directory = TempDir::new().expect("temporary directory");
-        assert!(settle(&directory.path().join("absent"), LogEvidence::default()).is_err());
+        assert!(repair(&directory.path().join("absent"), LogEvidence::default()).is_err());
     }
 }

@@ -163,7 +163,7 @@ fn without_the_synced_offset_old_bytes_are_still_told_from_a_damaged_record() {
     let mut bytes = std::fs::read(&last).unwrap();
     bytes[usize::try_from(log.files.end() - begins).unwrap() - 100] ^= 1;
     std::fs::write(last, bytes).unwrap();
-    let refused = tail::settle(&directory, tail::LogEvidence::default()).unwrap_err();
+    let refused = tail::repair(&directory, tail::LogEvidence::default()).unwrap_err();
     assert!(refused.to_string().contains("nothing tells"), "{refused}");
 }
 
@@ -453,7 +453,7 @@ fn a_start_rewrites_exactly_what_is_not_known_to_be_synced() {
             synced,
             is_used: true,
         };
-        let (last, [_, written, _]) = counted(|| tail::settle(&log, known).unwrap());
+        let (last, [_, written, _]) = counted(|| tail::repair(&log, known).unwrap());
         assert_eq!(written, unsynced);
         assert!(last == bytes && std::fs::read(&path).unwrap() == bytes);
     }

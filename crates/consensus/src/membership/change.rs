@@ -22,7 +22,7 @@ use crate::types::{Cell, LogId, Membership};
 use crate::{Consensus, Member};
 
 /// Pause before retrying a membership change that was refused because the lease was stale.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Consensus {
     /// Adds a node as a learner. Does nothing if the cell has this member already.
@@ -65,7 +65,7 @@ impl Consensus {
             let leader = Some(successor);
             return Err(MembershipError::NotLeader { leader });
         }
-        self.change(|now| new_voters(now, &add, &remove), within)
+        self.change(|now| plan_voter_change(now, &add, &remove), within)
             .await
     }
 
@@ -99,7 +99,7 @@ impl Consensus {
                 if let Some(error) = self.refusal(error) {
                     return Err(error);
                 }
-                sleep(TRY_AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         };
         let late = MembershipError::NoQuorum { waited: within };
@@ -147,13 +147,13 @@ impl Consensus {
                 && effective.log_id() == state.membership_state.committed().log_id();
             (*effective.log_id(), membership, settled)
         };
-        let read = self.inner.in_state(read).await;
+        let read = self.inner.inspect_state(read).await;
         read.map_err(|_stopped| MembershipError::Stopped)
     }
 }
 
-/// Returns the change that gives `add` a vote and removes `remove`.
-fn new_voters(
+/// Returns the membership change that promotes `add` to voters and removes `remove`, or `None` if nothing would change.
+fn plan_voter_change(
     now: &Membership,
     add: &BTreeSet<NodeId>,
     remove: &BTreeSet<NodeId>,
@@ -193,7 +193,7 @@ pub(crate) async fn finish_changes(consensus: Weak<DynInner>, mut server: Server
                 return;
             };
             Consensus { inner }.finish_change().await;
-            sleep(TRY_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         } else if server.changed().await.is_err() {
             return;
         }

@@ -90,7 +90,7 @@ impl Consensus {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let matched = |id: &u64| *metrics.replication.as_ref()?.get(id)?;
-        let heard = |id: &u64| *metrics.heartbeat.as_ref()?.get(id)?;
+        let last_ack = |id: &u64| *metrics.heartbeat.as_ref()?.get(id)?;
         let status = |(id, member): (&u64, &Member)| {
             let Member {
                 address,
@@ -102,7 +102,7 @@ impl Consensus {
                 incarnation,
                 voter: voters.contains(id),
                 matched: matched(id).map(|log_id: LogId| LogIndex(log_id.index)),
-                silent: heard(id).map(|heard| heard.into_inner().elapsed()),
+                silent: last_ack(id).map(|last_ack| last_ack.into_inner().elapsed()),
             }
         };
         Members {

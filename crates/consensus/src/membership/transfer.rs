@@ -64,22 +64,22 @@ impl Consensus {
             return Err(self.not_leader());
         }
         let term = Term(metrics.current_term);
-        let to = self.successor(&metrics, to, not_to)?;
-        if self.bring_up_to_date(term, to).await?
+        let to = self.choose_successor(&metrics, to, not_to)?;
+        if self.wait_for_low_lag(term, to).await?
             && let Some(_held) = self
-                .hold_until_equal(term, to, within.min(HOLD_MAX))
+                .hold_until_caught_up(term, to, within.min(HOLD_MAX))
                 .await?
         {
             tracing::info!(%term, to = %NodeId(to), "handing the leadership over");
             let told = self.inner.raft.trigger().transfer_leader(to).await;
             told.map_err(|_stopped| MembershipError::Stopped)?;
-            return self.another_leads(term).await;
+            return self.wait_for_new_leader(term).await;
         }
-        self.another_leads(term).await
+        self.wait_for_new_leader(term).await
     }
 
     /// Chooses the successor: `to`, or the most advanced of the voters that have responded recently.
-    fn successor(
+    fn choose_successor(
         &self,
         metrics: &RaftMetrics<Cell>,
         to: Option<NodeId>,
@@ -95,21 +95,21 @@ impl Consensus {
             };
         }
         let matched = |id: &u64| *metrics.replication.as_ref()?.get(id)?;
-        let heard = |id: &u64| {
-            let heard = (*metrics.heartbeat.as_ref()?.get(id)?)?;
-            Some(heard.into_inner().elapsed() <= self.inner.lease)
+        let last_ack = |id: &u64| {
+            let last_ack = (*metrics.heartbeat.as_ref()?.get(id)?)?;
+            Some(last_ack.into_inner().elapsed() <= self.inner.lease)
         };
         let others = voters
             .into_iter()
             .filter(|id| *id != self.inner.node.0 && !not_to.contains(&NodeId(*id)));
         others
-            .max_by_key(|id| (heard(id), matched(id)))
+            .max_by_key(|id| (last_ack(id), matched(id)))
             .ok_or(MembershipError::NobodyElse)
     }
 
     /// Waits until `to` lacks few entries. Returns false if this node has lost the leadership meanwhile.
-    async fn bring_up_to_date(&self, term: Term, to: u64) -> Result<bool, MembershipError> {
-        self.while_leading(term, |metrics| {
+    async fn wait_for_low_lag(&self, term: Term, to: u64) -> Result<bool, MembershipError> {
+        self.wait_while_leading(term, |metrics| {
             let lag = metrics.last_log_index.unwrap_or(0);
             lag.saturating_sub(matched_by(metrics, to)) <= SUCCESSOR_LAG_MAX
         })
@@ -118,14 +118,14 @@ impl Consensus {
 
     /// Holds proposals back until `to` has every entry, and all are committed and applied here. Returns `None` if this
     /// node has lost the leadership meanwhile.
-    async fn hold_until_equal(
+    async fn hold_until_caught_up(
         &self,
         term: Term,
         to: u64,
         within: Duration,
     ) -> Result<Option<HoldGuard<'_>>, MembershipError> {
         let held = self.inner.hold.begin(term);
-        let equal = self.while_leading(term, |metrics| {
+        let equal = self.wait_while_leading(term, |metrics| {
             let last = metrics.last_log_index.unwrap_or(0);
             let applied = metrics.last_applied.map_or(0, |log_id| log_id.index);
             matched_by(metrics, to) == last && applied == last
@@ -136,7 +136,7 @@ impl Consensus {
     }
 
     /// Waits for `reached`. Returns false if this node no longer leads `term`.
-    async fn while_leading(
+    async fn wait_while_leading(
         &self,
         term: Term,
         reached: impl Fn(&RaftMetrics<Cell>) -> bool,
@@ -150,7 +150,7 @@ impl Consensus {
     }
 
     /// Waits until another node leads a later term.
-    async fn another_leads(&self, term: Term) -> Result<LeaderInfo, MembershipError> {
+    async fn wait_for_new_leader(&self, term: Term) -> Result<LeaderInfo, MembershipError> {
         let mut leadership = self.leadership();
         let node = self.inner.node;
         let led = leadership.wait_for(|now| {

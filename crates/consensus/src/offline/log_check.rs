@@ -1,12 +1,11 @@
-//! Checks the log of a stopped voter, without changing it.
+//! Verifies the Raft log of a stopped voter, without changing it.
 //!
-//! It decodes every record of every segment and runs the same checks as startup: CRCs, no gap between segments, consecutive entries,
-//! and terms and votes that never go back. Startup stops at the first bad record, while this check continues past it. It also decodes
-//! every delta, and counts those that damage has made useless.
+//! It runs the checks of startup on every record: CRCs, no gap between segments, consecutive entries, and terms and votes that never
+//! decrease. Unlike startup, it continues after a corrupt record, and counts the delta-encoded entries that depend on it.
 //!
-//! Everything that was synced must be there: all bytes up to the offset in `log.synced`, a log at all if `applied` names an entry,
-//! and all entries that were not purged. A torn end after the synced part is not damage, because the next start cuts it off. Without
-//! `log.synced`, a record counts as unfinished, rather than as having a damaged length, if no record follows it.
+//! It also reports missing data: unpurged entries, bytes before the offset in `log.synced`, or the whole log if the file `applied`
+//! shows that there was one. A torn write after that offset is not corruption, because the next start truncates it. Without
+//! `log.synced`, an incomplete record counts as a torn write if no valid record follows it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -144,7 +143,7 @@ fn scan_log(log: &DiskPath, applied: Option<&Applied>, report: &mut LogReport) -
             Err(error) => {
                 report.findings.push(Finding::unread(path, &error));
                 ends = None;
-                scan.lost();
+                scan.mark_unknown();
                 continue;
             }
         };
@@ -259,7 +258,7 @@ fn synced(log: &DiskPath, report: &mut LogReport) -> Option<u64> {
 
 impl LogScan {
     /// Marks the state of the log as unknown, because some records cannot be read.
-    fn lost(&mut self) {
+    fn mark_unknown(&mut self) {
         self.state = LogState::default();
         self.is_known = false;
     }
@@ -297,7 +296,7 @@ impl SegmentScan<'_> {
                     self.record(&record, at);
                     at += length;
                 }
-                Err(error) => match self.stopped(at, &error) {
+                Err(error) => match self.report_bad_record(at, &error) {
                     Some(next) => at = next,
                     None => break,
                 },
@@ -315,12 +314,12 @@ impl SegmentScan<'_> {
     }
 
     /// Reports that no record decodes at `at`, and returns where the next one begins.
-    fn stopped(&mut self, at: usize, error: &io::Error) -> Option<usize> {
+    fn report_bad_record(&mut self, at: usize, error: &io::Error) -> Option<usize> {
         let rest = &self.bytes[at..];
         let is_unfinished = self.is_last
             && match self.synced {
                 Some(synced) => self.begins + at as u64 >= synced,
-                None => looks_unfinished(rest, self.salt, error),
+                None => looks_torn(rest, self.salt, error),
             };
         if is_unfinished {
             let found = format!("{} bytes after the last whole record", rest.len());
@@ -330,7 +329,7 @@ impl SegmentScan<'_> {
         }
         let found = format!("no record: {error}");
         self.damage(at, found, "a record whose CRC fits");
-        self.scan.lost();
+        self.scan.mark_unknown();
         next_record(rest, self.salt).map(|next| at + next)
     }
 
@@ -359,9 +358,9 @@ impl SegmentScan<'_> {
     }
 }
 
-/// Whether a bad record was still being written, judging by it and by what follows.
-pub(crate) fn looks_unfinished(rest: &[u8], salt: Option<Salt>, error: &io::Error) -> bool {
-    let is_short = error.kind() == io::ErrorKind::UnexpectedEof && !fits_to_the_end(rest);
+/// Whether the invalid record at the start of `rest` looks like a torn write, rather than corruption.
+pub(crate) fn looks_torn(rest: &[u8], salt: Option<Salt>, error: &io::Error) -> bool {
+    let is_short = error.kind() == io::ErrorKind::UnexpectedEof && !has_corrupt_length(rest);
     (is_short || segment::is_unused(rest, salt)) && next_record(rest, salt).is_none()
 }
 
@@ -378,9 +377,9 @@ pub(crate) fn next_record(bytes: &[u8], mut salt: Option<Salt>) -> Option<usize>
         .find(|at| Record::decode(&bytes[*at..], &mut salt).is_ok())
 }
 
-/// Whether the rest of a file is one whole record with a damaged length. In a short record any bit may decide the
-/// length. In a longer one only the type or the entry's length does.
-fn fits_to_the_end(rest: &[u8]) -> bool {
+/// Whether a record that looks truncated is really complete, but corrupt. Tries repairs, and returns true if one makes the CRC match:
+/// another length field, another type, or in a short record any single bit flip.
+fn has_corrupt_length(rest: &[u8]) -> bool {
     const SHORT: usize = 512;
     const LENGTH_AT: usize = 4 + 16 + 1;
     let Some((rest, crc)) = rest.split_last_chunk() else {
@@ -428,15 +427,15 @@ mod tests {
         let crc = u64::from(crc32fast::hash(&record));
         record.extend(crc.to_be_bytes());
         for cut in 1..record.len() {
-            assert!(!fits_to_the_end(&record[..cut]), "cut at {cut}");
+            assert!(!has_corrupt_length(&record[..cut]), "cut at {cut}");
         }
         for at in [3, 21, 22, 23, 24] {
             let mut bad = record.clone();
             bad[at] ^= 2;
-            assert!(fits_to_the_end(&bad), "byte {at}");
+            assert!(has_corrupt_length(&bad), "byte {at}");
         }
         let mut bad = record.clone();
         bad[400] ^= 1;
-        assert!(!fits_to_the_end(&bad), "what says nothing of its length");
+        assert!(!has_corrupt_length(&bad), "what says nothing of its length");
     }
 }

@@ -1,7 +1,7 @@
-//! Reads an entry of a salvaged log again.
+//! Reads entries on demand from a Raft log that recovery has indexed.
 //!
-//! A recovery reads one database after the other, each in the order of the log. A delta needs only the earlier ones of its database
-//! and segment, its *chain*. So one decoder serves a whole log, and applies each delta once.
+//! A delta-encoded entry depends only on the earlier entries of its database in its segment, called its *chain*. Recovery reads one
+//! database at a time in log order, so one shared decoder applies each delta only once.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,7 +20,7 @@ use crate::log::Record;
 
 /// The location of an entry's record in the log's files.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RecordLocation {
     pub(super) path: Arc<DiskPath>,
     pub(super) bytes: Range<usize>,
     pub(super) chains: Arc<Mutex<Chains>>,
@@ -38,7 +38,7 @@ pub(super) struct Chains {
 /// Identifies a chain of deltas that depend on each other: those of one database in one segment.
 type Chain = (Arc<DiskPath>, LocalId);
 
-impl Place {
+impl RecordLocation {
     pub(crate) fn length(&self) -> u64 {
         self.bytes.len() as u64
     }

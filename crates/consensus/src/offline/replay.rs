@@ -1,20 +1,18 @@
-//! Finds the transactions to replay from the logs of the surviving voters.
+//! For the recovery of a lost cell: merges the Raft logs of the surviving voters into the transactions to replay.
 //!
-//! # Which entries count
+//! # Choosing entries
 //!
-//! A voter learns only later that an entry is committed. So any entry at the end of a lone survivor's log may have been
-//! acknowledged, and all of them are replayed. If one was not acknowledged, its client never learned the outcome, and
-//! such a write may take effect. A new leader does the same.
+//! A voter's commit index lags, so even its last entries may have been acknowledged to clients. All are therefore replayed, as a new
+//! Raft leader would. That is safe for unacknowledged writes too, because their clients saw an unknown outcome.
 //!
-//! Where two logs differ, the later term wins: its leader was elected by a majority, so its log had every acknowledged entry. An
-//! entry is dropped if another log has a later term at or before its index, unless its own log marks it as committed. It is also
-//! dropped if its term is later than that of a committed entry at or after its index.
+//! An entry that its own log marks as committed is always kept. Any other is dropped if it was overwritten: if some log has a later
+//! term at or before its index, or a committed entry of an earlier term at or after its index.
 //!
-//! # Which transactions count
+//! # Choosing transactions
 //!
-//! The remaining entries go through the steps of the state machine: chunks are reassembled, and a transaction that does not begin at
-//! the position of its database changes nothing. The positions come from the voters' manifests. Before the first manifest and after a
-//! gap they are unknown, so every transaction is kept until the next manifest refutes it.
+//! As in the state machine, chunks are reassembled, and a transaction is skipped unless it builds on its database's current position.
+//! The positions come from the voters' manifests, which list them as of one log index. After a gap in the log they are unknown, so
+//! every transaction is kept unless a later manifest contradicts it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -25,7 +23,7 @@ use tidemark_host::{DiskPath, Threads, wait_on};
 use tidemark_protocol::transaction::{RecordAssembler, TransactionHeader};
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Term, Transaction};
 
-use super::place::Place;
+use super::place::RecordLocation;
 use super::salvage::{Entry, Kind, SalvagedLog, TRANSACTION_BYTES_MIN};
 use crate::codec::damaged;
 use crate::entry::Proposal;
@@ -57,7 +55,7 @@ pub struct LoggedTransaction {
 
 #[derive(Clone, Debug)]
 enum Body {
-    Entry(Place),
+    Entry(RecordLocation),
     /// The transaction was reassembled from chunks into an unnamed file.
     Joined(Transaction),
 }
@@ -94,7 +92,7 @@ impl Replay {
         let (mut next, mut waiting) = (0, manifests.iter().peekable());
         for (index, entry) in &entries {
             while let Some((at, manifest)) = waiting.next_if(|(at, _)| *at < index) {
-                positions = Some(replay.pass(manifest));
+                positions = Some(replay.observe(manifest));
                 next = at + 1;
             }
             if *index != next {
@@ -122,7 +120,7 @@ impl Replay {
             of_database.or_default().push(logged);
         }
         for (_, manifest) in waiting {
-            replay.pass(manifest);
+            replay.observe(manifest);
         }
         let first = manifests.last_key_value().map_or(0, |(index, _)| index + 1);
         replay.find_gaps(logs, &entries, first);
@@ -130,7 +128,7 @@ impl Replay {
     }
 
     /// Notes the positions of a manifest, and drops the transactions so far that lead past them.
-    fn pass(&mut self, manifest: &Manifest) -> HashMap<LocalId, Position> {
+    fn observe(&mut self, manifest: &Manifest) -> HashMap<LocalId, Position> {
         for (database, transactions) in &mut self.transactions {
             let at = manifest.positions.get(database).copied();
             let at = at.unwrap_or_else(genesis_position);
@@ -172,7 +170,7 @@ impl Replay {
         let voters = logs.iter().map(|log| log.voters).max().unwrap_or(0);
         let sound = logs.iter().filter(|log| log.lost_bytes == 0);
         self.has_majority = voters > 0 && sound.count() > voters / 2;
-        // A delta's length differs between logs, so count only its minimum length against the lost bytes.
+        // Check whether other logs cover the bytes that one has lost. Delta sizes differ between logs, so assume the minimum.
         let has_deltas = logs.iter().any(|log| log.has_deltas);
         let least = if has_deltas {
             TRANSACTION_BYTES_MIN
@@ -269,10 +267,10 @@ impl<'s> Chunks<'s> {
     /// The transaction that takes effect with this entry.
     fn take(&mut self, entry: &Entry) -> io::Result<Option<(TransactionHeader, Body)>> {
         let term = Term(entry.term);
-        self.interleaved.pass(term);
+        self.interleaved.observe(term);
         match entry.kind {
             Kind::Other => {
-                self.reassembly.pass(term);
+                self.reassembly.observe(term);
                 return Ok(None);
             }
             Kind::Transaction(header) => {

@@ -1,11 +1,10 @@
-//! Reads whatever is left of a voter's log. It writes nothing, and keeps only an index of the entries in memory.
+//! Reads what is left of a voter's possibly corrupt Raft log, for recovery. It writes nothing, and builds an index in memory.
 //!
-//! As at startup, a bad record after the offset in `log.synced` is a torn end. Any other is damage: reading continues at the next
-//! valid record, and [`super::replay`] determines what is lost. A delta that needs a damaged record is lost too, but still names its
-//! database and position.
+//! An invalid record after the synced offset (in the file `log.synced`) is a harmless torn write. Any other is corruption: reading
+//! continues at the next valid record, and [`super::replay`] determines what is lost. Delta-encoded entries that depend on a corrupt
+//! record are lost too, except for their database and position.
 //!
-//! A crash neither removes nor damages `log.synced`. Without that file, a log that ends within a record may have been
-//! cut anywhere.
+//! A crash never destroys `log.synced`. So if that file is missing and the log ends within a record, any amount of data may be lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,8 +19,8 @@ use tidemark_host::data_directory::{APPLIED, LOG, MANIFEST};
 use tidemark_protocol::transaction::{TransactionHeader, get_position};
 use tidemark_protocol::{LocalId, Position};
 
-use super::log_check::{looks_unfinished, next_record};
-use super::place::{Chains, Place};
+use super::log_check::{looks_torn, next_record};
+use super::place::{Chains, RecordLocation};
 use crate::codec::StoredLogId;
 use crate::delta::{self, Decoder};
 use crate::entry::Proposal;
@@ -59,7 +58,7 @@ pub struct SalvagedLog {
 pub(crate) struct Entry {
     pub(crate) term: u64,
     pub(crate) kind: Kind,
-    pub(crate) place: Place,
+    pub(crate) place: RecordLocation,
 }
 
 /// What an entry holds.
@@ -84,24 +83,24 @@ impl SalvagedLog {
         let folder = directory.join(LOG);
         let mark = synced::path(&folder);
         let synced = mark.metadata().and_then(|_| SyncedFile::read(&folder));
-        let synced = log.or_damage(&mark, synced);
+        let synced = log.ok_or_report(&mark, synced);
         log.lacks_synced = synced.is_none();
         let synced = synced.flatten();
-        let segments = log.or_damage(&folder, segment::list(&folder));
+        let segments = log.ok_or_report(&folder, segment::list(&folder));
         let segments = segments.unwrap_or_default();
         let mut end = None;
         for (number, (begins, path)) in segments.iter().enumerate() {
-            let Some(bytes) = log.or_damage(path, path.read()) else {
+            let Some(bytes) = log.ok_or_report(path, path.read()) else {
                 continue;
             };
             let synced = synced.map(|synced| synced.saturating_sub(*begins));
             let is_last = number + 1 == segments.len();
-            log.lose(&folder, end.unwrap_or(*begins)..*begins);
+            log.report_missing(&folder, end.unwrap_or(*begins)..*begins);
             log.read_segment(&Arc::new(path.clone()), &bytes, synced, is_last);
             end = Some(begins + bytes.len() as u64);
         }
         match (end, synced) {
-            (Some(end), Some(synced)) => log.lose(&folder, end..synced),
+            (Some(end), Some(synced)) => log.report_missing(&folder, end..synced),
             (Some(_), None) => {}
             (None, _) => {
                 let text = format!("{} has no segment that can be read", folder.display());
@@ -122,7 +121,7 @@ impl SalvagedLog {
         self.manifest.as_ref()?.positions.get(&database).copied()
     }
 
-    fn or_damage<T>(&mut self, path: &DiskPath, read: io::Result<T>) -> Option<T> {
+    fn ok_or_report<T>(&mut self, path: &DiskPath, read: io::Result<T>) -> Option<T> {
         let text = |error| format!("cannot read {}: {error}", path.display());
         read.map_err(|error| self.damage.push(text(error))).ok()
     }
@@ -130,17 +129,17 @@ impl SalvagedLog {
     /// Reads the manifests in the files `chain` and `applied`, and keeps the newer one.
     fn read_manifest(&mut self, directory: &DiskPath) {
         let path = directory.join(APPLIED);
-        let applied = self.or_damage(&path, Applied::read(&path));
+        let applied = self.ok_or_report(&path, Applied::read(&path));
         let applied = applied.unwrap_or_default();
         self.voters = applied.membership.membership().voter_ids().count();
-        let own = self.or_damage(&directory.join(MANIFEST), ManifestFile::load(directory));
+        let own = self.ok_or_report(&directory.join(MANIFEST), ManifestFile::load(directory));
         let own = own.map(|(_, manifest)| manifest);
         let manifests = own.into_iter().chain(Manifest::decode(&applied.manifest));
         self.manifest = manifests.max_by_key(|manifest| manifest.index);
     }
 
     /// Notes that no segment has these bytes of the log.
-    fn lose(&mut self, folder: &DiskPath, Range { start, end }: Range<u64>) {
+    fn report_missing(&mut self, folder: &DiskPath, Range { start, end }: Range<u64>) {
         if start < end {
             let text = format!("{} lacks bytes {start} to {end}", folder.display());
             self.damage.push(text);
@@ -162,7 +161,7 @@ impl SalvagedLog {
             let rest = &bytes[at..];
             let error = match Record::decode(rest, &mut salt) {
                 Ok((mut record, length)) => {
-                    let place = Place {
+                    let place = RecordLocation {
                         path: Arc::clone(path),
                         bytes: at..at + length,
                         chains: Arc::clone(&self.chains),
@@ -188,7 +187,7 @@ impl SalvagedLog {
             let synced_bytes = synced.map(|synced| synced.saturating_sub(at as u64));
             let is_torn = match synced_bytes {
                 Some(synced_bytes) => synced_bytes == 0,
-                None => is_last && looks_unfinished(rest, salt, &error),
+                None => is_last && looks_torn(rest, salt, &error),
             };
             if is_torn {
                 let is_cut = error.kind() == io::ErrorKind::UnexpectedEof
@@ -206,7 +205,7 @@ impl SalvagedLog {
             self.damage.push(text);
             let length = next_record(rest, salt).unwrap_or(rest.len());
             let lost = synced_bytes.unwrap_or(u64::MAX).min(length as u64);
-            match hint(rest, lost, self.state.last) {
+            match read_damaged_header(rest, lost, self.state.last) {
                 Some((id, hint)) => {
                     self.hints.insert(id.index, hint);
                     self.state.last = Some(id);
@@ -218,7 +217,7 @@ impl SalvagedLog {
         }
     }
 
-    fn add(&mut self, record: &Record, place: Place) {
+    fn add(&mut self, record: &Record, place: RecordLocation) {
         match record {
             Record::Entry(id, payload) => {
                 let kind = match &payload.0 {
@@ -273,7 +272,7 @@ impl SalvagedLog {
 }
 
 /// Reads the id and the transaction's header of a damaged record, if its `length` is that of one entry that follows `last`.
-fn hint(
+fn read_damaged_header(
     mut record: &[u8],
     length: u64,
     last: Option<StoredLogId>,

@@ -1,7 +1,6 @@
-//! Combines the outcomes of a command's chunks into one.
+//! Combines the outcomes of a large command's chunks, each a separate Raft proposal, into one outcome.
 //!
-//! The proposal is refused as soon as one chunk is, because the command can then take effect nowhere. Otherwise it has
-//! an outcome when all chunks have one, and is committed if all of them are.
+//! If any chunk is refused, the command is refused at once. If all chunks commit, it is committed. Otherwise its outcome is unknown.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ struct ChunkedOutcome<F: FnOnce(Proposed)> {
     /// `None` once the proposal has its outcome.
     promise: Option<Promise<F>>,
     /// Chunks without an outcome.
-    open: usize,
+    pending: usize,
     /// The combined outcome of the chunks that have finished. Its index is that of the last chunk.
     so_far: Option<Proposed>,
 }
@@ -30,7 +29,7 @@ pub(crate) fn chunk_promises<F: FnOnce(Proposed)>(
 ) -> Vec<ChunkPromise<F>> {
     let shared = ChunkedOutcome {
         promise: Some(promise),
-        open: chunks,
+        pending: chunks,
         so_far: None,
     };
     let shared = Arc::new(Mutex::new(shared));
@@ -66,7 +65,7 @@ impl<F: FnOnce(Proposed)> ChunkPromise<F> {
 impl<F: FnOnce(Proposed)> ChunkedOutcome<F> {
     /// Adds a chunk's outcome. Returns the outcome of the whole proposal, once.
     fn chunk(&mut self, outcome: Proposed) -> Option<(Promise<F>, Proposed)> {
-        self.open -= 1;
+        self.pending -= 1;
         let refused = matches!(outcome, Proposed::Refused(_));
         let whole = match (self.so_far.take(), outcome) {
             (Some(Proposed::Unknown), Proposed::Committed { .. }) => Proposed::Unknown,
@@ -77,7 +76,7 @@ impl<F: FnOnce(Proposed)> ChunkedOutcome<F> {
             }
             (_, outcome) => outcome,
         };
-        if refused || self.open == 0 {
+        if refused || self.pending == 0 {
             return Some((self.promise.take()?, whole));
         }
         self.so_far = Some(whole);

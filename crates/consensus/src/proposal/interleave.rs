@@ -1,14 +1,11 @@
-//! Proposes a very large command so that it delays no others: its chunks are interleaved with their entries.
+//! Proposes a very large command in chunks, with other entries between them, so that it does not block other writes.
 //!
-//! 1. The leader asks each other member once whether it can read interleaved chunks. A voter of an earlier version
-//!    could not follow the log from there on.
-//! 2. At most [`AHEAD_MAX`] chunks are in flight, so other proposals wait for no more than these. A refused chunk is
-//!    sent again, with all that follow it.
-//! 3. The last chunk is proposed when all others are committed. Until then the command cannot take effect, so every
-//!    failure is a certain refusal. From then on the proposal is like any other.
+//! 1. The leader checks that all members support interleaved chunks. Older releases cannot read them.
+//! 2. At most [`IN_FLIGHT_MAX`] chunks are in flight. If one is refused, the leader resends from that chunk on.
+//! 3. The last chunk, which makes the command take effect, is proposed only when all others are committed. So after any earlier
+//!    failure, the command has certainly not been applied.
 //!
-//! One command at a time is interleaved. Later proposals may overtake it, so a caller must wait for its outcome before
-//! it proposes anything that builds on it.
+//! Only one command is interleaved at a time. Later proposals may commit before it, so wait for its outcome before building on it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,9 +22,9 @@ use crate::entry::command::KIND_INTERLEAVED;
 use crate::{Command, Consensus, TransportError};
 
 /// Chunks in flight at a time.
-const AHEAD_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// Pause before a refused chunk is sent again.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Consensus {
     /// Whether the chunks of a command of this size are interleaved with other entries.
@@ -108,9 +105,9 @@ impl Consensus {
         loop {
             match self.propose_chunk(term, &chunks, last).await.await {
                 Ok(Proposed::Refused(Refusal::Lease | Refusal::Busy { .. }))
-                    if self.refuses(term).is_none() =>
+                    if self.refusal_for(term).is_none() =>
                 {
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Ok(outcome) => return outcome,
                 Err(_dropped) => return Proposed::Unknown,
@@ -130,7 +127,7 @@ impl Consensus {
         let mut rest = range;
         let mut sent = VecDeque::new();
         loop {
-            while sent.len() < AHEAD_MAX
+            while sent.len() < IN_FLIGHT_MAX
                 && let Some(next) = rest.next()
             {
                 sent.push_back(self.propose_chunk(term, chunks, next).await);
@@ -147,10 +144,10 @@ impl Consensus {
                 let _ = useless.await;
             }
             // The leadership is over, or is being transferred.
-            if let Some(refusal) = self.refuses(term) {
+            if let Some(refusal) = self.refusal_for(term) {
                 return Err(refusal);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             return Ok(committed);
         }
     }
@@ -187,7 +184,7 @@ impl Chunks {
         self.command.body().len().div_ceil(self.size)
     }
 
-    /// Returns a chunk with a copy of its data: the log keeps it for a while, and must not keep the command's file.
+    /// Returns a chunk with a copy of its data, so that the Raft log's cache does not keep the command's temporary file alive.
     fn chunk(&self, index: usize) -> Chunk {
         let body = self.command.body();
         let begin = index * self.size;

@@ -26,8 +26,7 @@ impl Consensus {
     /// One caller's proposals are appended in the order of its calls, or not at all. The exception is an interleaved
     /// command ([`Consensus::is_interleaved`]): a proposal that builds on it must wait for its outcome.
     ///
-    /// `done` is called exactly once, possibly before this returns, and often on a task of consensus. It may send on a
-    /// channel, and must do no more.
+    /// `done` is called exactly once, possibly before this returns, and often on one of Raft's tasks. So it should only send on a channel.
     pub fn propose(
         &self,
         term: Term,
@@ -39,7 +38,7 @@ impl Consensus {
             self.propose_entry(term, command.into(), done);
         } else if !self.is_interleaved(bytes) {
             self.propose_contiguous(term, command, done);
-        } else if let Some(refusal) = self.refuses(term) {
+        } else if let Some(refusal) = self.refusal_for(term) {
             done(Proposed::Refused(refusal));
         } else {
             self.interleave(term, command, done);
@@ -53,8 +52,8 @@ impl Consensus {
         proposal: Proposal,
         done: impl FnOnce(Proposed) + Send + 'static,
     ) {
-        if let Some(promise) = self.promise(term, proposal.bytes(), done) {
-            let _others_too = self.inner.submit_lock.read();
+        if let Some(promise) = self.admit(term, proposal.bytes(), done) {
+            let _shared_lock = self.inner.submit_lock.read();
             let resolve = |outcome| promise.resolve(outcome);
             self.inner.submit(term, proposal, resolve);
         }
@@ -68,7 +67,7 @@ impl Consensus {
         done: impl FnOnce(Proposed) + Send + 'static,
     ) {
         let inner = &*self.inner;
-        let Some(promise) = self.promise(term, command.body().len(), done) else {
+        let Some(promise) = self.admit(term, command.body().len(), done) else {
             return;
         };
         let mut number = inner.submit_lock.write();
@@ -84,14 +83,9 @@ impl Consensus {
         }
     }
 
-    /// Reserves budget for a proposal. If the proposal is refused, calls `done` and returns `None`.
-    fn promise<F: FnOnce(Proposed)>(
-        &self,
-        term: Term,
-        bytes: usize,
-        done: F,
-    ) -> Option<Promise<F>> {
-        if let Some(refusal) = self.refuses(term) {
+    /// Charges a proposal to the limits on proposals in flight. If it is refused, calls `done` and returns `None`.
+    fn admit<F: FnOnce(Proposed)>(&self, term: Term, bytes: usize, done: F) -> Option<Promise<F>> {
+        if let Some(refusal) = self.refusal_for(term) {
             done(Proposed::Refused(refusal));
             return None;
         }
@@ -111,7 +105,7 @@ impl Consensus {
         Some(Promise::new(done, share))
     }
 
-    pub(crate) fn refuses(&self, term: Term) -> Option<Refusal> {
+    pub(crate) fn refusal_for(&self, term: Term) -> Option<Refusal> {
         let inner = &*self.inner;
         if inner.stopping.is_cancelled() || inner.failure.is_set() {
             return Some(Refusal::Stopped);
@@ -139,9 +133,8 @@ impl Inner {
             .write(proposal)
             .responder(Completion::new(move |result| done(outcome(result))))
             .with_leader(CommittedLeaderId::new(term.0));
-        // This never waits: the budget admits fewer proposals than the core's queue holds, and `unconstrained` turns
-        // off tokio's forced yields. If it would wait, or the core is gone, the write is dropped unsent and its promise
-        // reports that.
+        // The future is ready at once: fewer proposals are admitted than openraft's queue holds, and `unconstrained` disables Tokio's
+        // forced yields. If submitting fails anyway, `done` is dropped, which reports an unknown outcome.
         let handed_over = unconstrained(write.into_future()).now_or_never();
         if !matches!(handed_over, Some(Ok(()))) {
             tracing::warn!(?handed_over, "a proposal could not be handed over");

@@ -3,7 +3,7 @@
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 
-use super::share::Share;
+use super::share::ProposalPermit;
 use crate::types::Cell;
 use crate::{LeaderInfo, LogIndex};
 
@@ -49,11 +49,11 @@ pub enum Refusal {
 /// Calls back once: with the outcome, or with [`Proposed::Unknown`] when it is dropped.
 pub(crate) struct Promise<F: FnOnce(Proposed)> {
     /// The callback and the proposal's budget reservation, which is released before the callback runs.
-    open: Option<(F, Share)>,
+    open: Option<(F, ProposalPermit)>,
 }
 
 impl<F: FnOnce(Proposed)> Promise<F> {
-    pub(crate) fn new(done: F, share: Share) -> Self {
+    pub(crate) fn new(done: F, share: ProposalPermit) -> Self {
         let open = Some((done, share));
         Self { open }
     }

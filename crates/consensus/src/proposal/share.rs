@@ -1,17 +1,17 @@
-//! Bounds the proposals that have no outcome yet, by bytes and by number.
+//! Limits the number and bytes of Raft proposals in flight.
 //!
-//! When the log's queue is full it blocks the core task, and with it heartbeats and votes. So the bound applies here,
-//! before anything is proposed. A full budget refuses, and the caller decides whether to wait.
+//! Too many would fill the log's write queue and block openraft's core task, which also handles heartbeats and votes. So a proposal
+//! over the limit is rejected before it is submitted, and the caller may retry.
 
 use tidemark_host::budget::{Budget, Holder, Reservation};
 
 use super::outcome::Refusal;
 
-/// One proposal's reservations in the budget: a slot, and its bytes.
-pub(crate) type Share = [Reservation; 2];
+/// One proposal's charges against the two in-flight limits: count and bytes.
+pub(crate) type ProposalPermit = [Reservation; 2];
 
-/// Reserves a slot and `bytes` if they fit. A proposal larger than the whole pool is admitted if no other is in flight.
-pub(super) fn take(budget: &Budget, bytes: usize) -> Option<Share> {
+/// Charges one proposal of `bytes` to the in-flight limits, if it fits. Any size fits if no other proposal is in flight.
+pub(super) fn take(budget: &Budget, bytes: usize) -> Option<ProposalPermit> {
     let one = budget.proposals.try_reserve(Holder::NODE, 1)?;
     let mut memory = Reservation::empty(budget.proposal_bytes.clone(), Holder::NODE);
     let fits = |used| used == 0 || used + bytes <= budget.proposal_bytes.size();

@@ -1,4 +1,4 @@
-//! The request table that a restored database begins with. It is collected from histories, logs and the tables of voters.
+//! Rebuilds a restored database's request table, which deduplicates retries, from histories, Raft logs and voters' tables.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;

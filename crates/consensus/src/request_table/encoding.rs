@@ -69,7 +69,7 @@ where
     to.flush()
 }
 
-/// Passes each request of a table to `add`. The checksum is at the end, so the requests count only if this succeeds.
+/// Passes each request of an encoded table to `add`. The CRC is checked last, so discard the requests if this fails.
 pub(super) fn decode(
     mut from: impl Read,
     mut add: impl FnMut(RequestId, CommittedRequest),

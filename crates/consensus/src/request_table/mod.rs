@@ -1,27 +1,24 @@
-//! The committed requests of a database and their answers. With this table, a write that is retried takes effect once.
+//! The request table deduplicates retried writes. It maps the ids of a database's recently committed requests to their responses.
 //!
-//! The table is part of the replicated state. Every transaction record names its request and carries its answer, and
-//! every voter fills its table in log order. The file `requests` is written before the log is purged, so the file and the
-//! rest of the log always give the whole table.
+//! Every transaction in the Raft log carries its request id and response, so all voters build the same table. The table is saved to
+//! the file `requests` before the Raft log is purged.
 //!
-//! A request stays for at least 15 minutes, unless [`COUNT_MAX`] others follow it. Its answer stays until newer answers fill
-//! [`ANSWERS_BYTES_MAX`], or the node lacks the memory. A later retry is a new request, unless it states its age.
+//! An id is kept for at least 15 minutes, unless [`COUNT_MAX`] newer ones arrive first. After that, a retry runs as a new request,
+//! unless it states its age. Responses are evicted earlier if they exceed [`ANSWERS_BYTES_MAX`] or memory is short.
 //!
-//! A node that lacks the memory for the requests themselves moves the oldest ones to a temporary file ([`spill`]). It evicts spilled
-//! requests in batches, and so a little later than other voters.
+//! When memory is short, the oldest ids also go to a temporary file ([`spill`]). They then expire in batches, and so slightly later.
 //!
 //! # Age
 //!
-//! A leader's clock can jump, and its successor's clock can be far ahead. So a request's age comes from the timestamps in
-//! the log, and not from the local clock:
+//! Clocks can jump, and differ between leaders. So a request's age is computed from the timestamps in the log, with each gap capped:
 //!
 //! ```text
 //! age = sum of min(max(0, stamp - stamp before), STEP_MAX_MS), over the requests after it
 //! ```
 //!
-//! A jump forward ages the requests by at most one step, and [`AGE_MAX_MS`] has a minute to spare for such jumps. A jump back does
-//! not age them. If requests are rarer than one per step, each stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. The table
-//! alone gives all ages, so no voter evicts a request before the same log index.
+//! A forward jump thus adds at most `STEP_MAX_MS`, and [`AGE_MAX_MS`] includes a minute's margin for that. A backward jump adds
+//! nothing. In a rarely written database, an id stays until `AGE_MAX_MS / STEP_MAX_MS` others have followed. All voters compute the
+//! same ages.
 
 mod after_recovery;
 mod encoding;
@@ -47,41 +44,42 @@ pub use self::encoding::EncodedTable;
 use self::encoding::{RECORD_BYTES, decode, is_damage};
 use self::shared_queue::SharedQueue;
 pub use self::snapshot::{TableSnapshot, unreadable_requests};
-use self::spill::{Part, Spill};
-use crate::entry::command::TABLE_MAGIC as MAGIC;
+use self::spill::{Spill, SpilledBatch};
+use crate::entry::command::REQUEST_TABLE_MAGIC as MAGIC;
 use crate::offline::voter_files::inspect_file;
 
 /// The most requests kept per database.
 const COUNT_MAX: usize = 1_000_000;
 /// Requests that a database may always keep in memory, even if the node's budget is exhausted.
-const COUNT_FREE: usize = 1024;
+const COUNT_GUARANTEED: usize = 1024;
 /// The memory that a request takes, without its answer.
 const REQUEST_BYTES: usize = 130;
-/// The most requests in one spilled part. Looking up one of them reads the whole part.
+/// The most requests in one spilled batch. Looking up one of them reads the whole batch.
 const PART_COUNT_MAX: usize = 16 << 10;
 /// Bytes of answers kept per database.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
 /// Bytes of answers that a database may always keep, even if the node's budget is exhausted.
-const ANSWERS_BYTES_FREE: usize = 64 << 10;
+const ANSWERS_BYTES_GUARANTEED: usize = 64 << 10;
 /// The age at which a request is evicted.
 const AGE_MAX_MS: u64 = 16 * 60 * 1000;
-/// The most that the time between two requests adds to the age of older ones. It bounds the effect of a clock that jumps. With a
-/// shorter step, thousands of rarely written databases would each keep more answers than data.
+/// The most that one gap between requests adds to the age of older ones. It bounds the effect of a clock jump. A smaller value would
+/// make requests expire too slowly in rarely written databases.
 const STEP_MAX_MS: u64 = 10_000;
 
 const FILE: &str = "requests";
 /// The file of a peer's table, until it replaces ours.
-const FETCHED: &str = "requests-fetched";
+const FETCHED_FILE: &str = "requests-fetched";
 /// The maximum size of an encoded request table.
 pub const TABLE_BYTES_MAX: usize =
     MAGIC.len() + 4 + COUNT_MAX * RECORD_BYTES + ANSWERS_BYTES_MAX + 4;
 
-/// Replaces our table by the one that [`TableSnapshot::keep_fetched`] stored. This must be durable before the content that it belongs to.
-/// A table that is ahead names only committed requests, which a replay of the log does not add twice. A table that is
-/// behind would lack requests that the log no longer has.
+/// Replaces the local request table with the one fetched from a peer, which [`TableSnapshot::keep_fetched`] stored.
+///
+/// Call it before installing the fetched database. After a crash, a table that is ahead of the database is harmless, but one that is
+/// behind would lack requests that the Raft log no longer has.
 pub fn adopt_fetched(directory: &DiskPath) -> io::Result<()> {
     directory
-        .join(FETCHED)
+        .join(FETCHED_FILE)
         .rename_durably(&directory.join(FILE))
 }
 
@@ -117,7 +115,7 @@ type Request = (RequestId, CommittedRequest);
 #[derive(Debug, Default)]
 pub struct RequestTable {
     /// The older requests that were spilled to temporary files, oldest first.
-    spilled: VecDeque<Arc<Part>>,
+    spilled: VecDeque<Arc<SpilledBatch>>,
     /// The requests in memory. They are in commit order, oldest first.
     order: SharedQueue<Request>,
     /// Maps each request id to its number in `order`. A hash table would stall the writer whenever it resizes.
@@ -130,7 +128,7 @@ pub struct RequestTable {
     answered_from: usize,
     answers_bytes: usize,
     memory: Option<Memory>,
-    /// The file has the requests before this number.
+    /// The requests before this number are saved in the table's file.
     saved: usize,
     /// From this number on, positions never decrease. A log replay can add evicted requests again, out of order.
     sorted_from: usize,
@@ -141,7 +139,7 @@ pub struct RequestTable {
 struct Memory {
     answers: Reservation,
     requests: Reservation,
-    /// The memory that is always allowed. It is charged to the pool of open databases, which close if they use too much.
+    /// The memory up to `COUNT_GUARANTEED` and `ANSWERS_BYTES_GUARANTEED`, which is never denied. It is charged to the budget for open databases.
     baseline: Reservation,
     spill: Spill,
     /// After a failed spill, the request number at which to retry.
@@ -187,7 +185,7 @@ impl RequestTable {
             return Ok(empty());
         };
         match empty().read(BufReader::new(file)) {
-            // A copy that is marked as damaged is fetched with its table before it answers anything.
+            // Ignore a corrupt table if the database is marked as damaged: both are fetched from a peer before it serves again.
             Err(error) if is_damage(&error) && tidemark_engine::is_marked_damaged(directory) => {
                 Ok(empty())
             }
@@ -211,7 +209,7 @@ impl RequestTable {
     fn read(mut self, from: impl Read) -> io::Result<Self> {
         decode(from, |request, outcome| {
             self.insert(request, outcome);
-            self.fit();
+            self.shrink_to_budget();
         })?;
         self.saved = self.order.numbers().end;
         Ok(self)
@@ -299,7 +297,7 @@ impl RequestTable {
         }) {
             self.spilled.pop_front();
         }
-        self.fit();
+        self.shrink_to_budget();
     }
 
     fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {
@@ -337,11 +335,11 @@ impl RequestTable {
     }
 
     /// Evicts answers and spills requests until the table fits into the budget.
-    fn fit(&mut self) {
+    fn shrink_to_budget(&mut self) {
         while let Some(memory) = &mut self.memory
             && !resize(
                 &mut memory.answers,
-                self.answers_bytes.saturating_sub(ANSWERS_BYTES_FREE),
+                self.answers_bytes.saturating_sub(ANSWERS_BYTES_GUARANTEED),
             )
         {
             self.evict_oldest_answer();
@@ -351,7 +349,7 @@ impl RequestTable {
         while let Some(memory) = &mut self.memory
             && !resize(
                 &mut memory.requests,
-                self.order.len().saturating_sub(kept.max(COUNT_FREE)) * REQUEST_BYTES,
+                self.order.len().saturating_sub(kept.max(COUNT_GUARANTEED)) * REQUEST_BYTES,
             )
             && self.order.numbers().end >= memory.spill_again_at
         {
@@ -360,8 +358,8 @@ impl RequestTable {
             }
         }
         if let Some(memory) = &mut self.memory {
-            let ids = self.order.len().min(COUNT_FREE) * REQUEST_BYTES;
-            (memory.baseline).resize(ids + self.answers_bytes.min(ANSWERS_BYTES_FREE));
+            let ids = self.order.len().min(COUNT_GUARANTEED) * REQUEST_BYTES;
+            (memory.baseline).resize(ids + self.answers_bytes.min(ANSWERS_BYTES_GUARANTEED));
         }
     }
 

@@ -1,7 +1,6 @@
-//! The requests of a database that moves from another cell.
+//! Transfers recent request ids when a database moves to another cell, so that retries are still deduplicated there.
 //!
-//! They travel in the record that brings their pages, as a table in place of an answer. So a voter has both or neither,
-//! whichever entries a new leader keeps and wherever a manifest cuts the log.
+//! The ids are encoded in the `answer` field of the transaction that carries the moved pages. So ids and pages commit atomically.
 
 use std::borrow::Cow;
 use std::io;
@@ -31,7 +30,7 @@ impl TableSnapshot {
         self.between(base, next).map(|it| Ok(it?.0)).collect()
     }
 
-    /// Returns the requests from `base` to `next`, oldest first. Skips older parts: a move's last round blocks writers.
+    /// Returns the requests after `base` up to `next`, oldest first. Avoids reading older ones, since a move may be blocking writes.
     fn between(
         &self,
         base: Position,

@@ -10,13 +10,13 @@ use tidemark_protocol::{Failure, Position, RequestId};
 
 use super::encoding::{encode, record_bytes};
 use super::shared_queue::SharedQueue;
-use super::spill::Part;
-use super::{FETCHED, FILE, Request, Saved};
+use super::spill::SpilledBatch;
+use super::{FETCHED_FILE, FILE, Request, Saved};
 
 /// The file is written in pieces of this size.
 const WRITE_BYTES: usize = 64 << 10;
 /// Only a table larger than this checks the free disk space before it is written.
-const CHECKED_FROM_BYTES: usize = 1 << 20;
+const SPACE_CHECK_THRESHOLD: usize = 1 << 20;
 
 /// Returns the failure of an operation that could not read a [`TableSnapshot`].
 pub fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
@@ -26,7 +26,7 @@ pub fn unreadable_requests(error: impl std::fmt::Display) -> Failure {
 /// A snapshot of a [`RequestTable`](super::RequestTable).
 #[derive(Debug)]
 pub struct TableSnapshot {
-    pub(super) spilled: VecDeque<Arc<Part>>,
+    pub(super) spilled: VecDeque<Arc<SpilledBatch>>,
     pub(super) order: SharedQueue<Request>,
     /// Whether the requests are sorted by position.
     pub(super) is_sorted: bool,
@@ -59,7 +59,7 @@ impl TableSnapshot {
         self.iter().rev().map(|it| it.map(|it| (it.0, it.1.at_ms)))
     }
 
-    /// Writes the snapshot durably. Fails on a full disk, and the log must then keep these requests.
+    /// Writes the snapshot durably. If that fails, as on a full disk, the Raft log must not be purged of these requests.
     pub fn save(self, directory: &DiskPath) -> io::Result<Saved> {
         self.check_room(directory)?;
         let path = directory.join(FILE);
@@ -67,11 +67,11 @@ impl TableSnapshot {
         Ok(Saved(self.order.numbers().end))
     }
 
-    /// Fails if a large table does not fit on disk. Trying to write it would release the whole disk reserve to other programs.
+    /// Fails early if a large table does not fit on disk. A write that hits a full disk would release the node's emergency reserve.
     fn check_room(&self, directory: &DiskPath) -> io::Result<()> {
         let bytes = self.iter().map(|it| Ok(record_bytes(&*it?)));
         let bytes = bytes.sum::<io::Result<usize>>()?;
-        if bytes > CHECKED_FROM_BYTES && bytes as u64 > directory.space()?.for_changes() {
+        if bytes > SPACE_CHECK_THRESHOLD && bytes as u64 > directory.space()?.free_for_writes() {
             let text = format!("the disk has no room for the table's {bytes} bytes");
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
@@ -80,7 +80,7 @@ impl TableSnapshot {
 
     /// Stores the snapshot durably beside the table in a database's directory, until [`adopt_fetched`](super::adopt_fetched).
     pub fn keep_fetched(&self, directory: &DiskPath) -> io::Result<()> {
-        let path = directory.join(FETCHED);
+        let path = directory.join(FETCHED_FILE);
         path.replace_with(|file| self.write(file))
     }
 

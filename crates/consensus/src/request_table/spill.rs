@@ -40,7 +40,7 @@ struct File {
 
 /// Requests that were spilled together, encoded as a table of their own.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct SpilledBatch {
     pub(super) numbers: Range<usize>,
     /// The table's `elapsed_ms` minus this value is a lower bound on the age of these requests.
     pub(super) before_ms: u64,
@@ -68,7 +68,7 @@ impl Spill {
         requests: impl Iterator<Item = &'a Request>,
         first: usize,
         total: usize,
-    ) -> io::Result<Part> {
+    ) -> io::Result<SpilledBatch> {
         let requests = Vec::from_iter(requests.map(|(request, outcome)| {
             (
                 *request,
@@ -92,7 +92,7 @@ impl Spill {
             }
         }
         let (newest, outcome) = requests.last().expect("a part is not empty");
-        Ok(Part {
+        Ok(SpilledBatch {
             numbers: first..first + requests.len(),
             before_ms: 0,
             newest: (*newest, outcome.position),
@@ -118,7 +118,7 @@ impl Spill {
     }
 }
 
-impl Part {
+impl SpilledBatch {
     pub(super) fn read(&self) -> io::Result<Vec<Request>> {
         let (mut bytes, mut requests) = (vec![0; self.bytes], Vec::new());
         self.file.content.read_exact_at(&mut bytes, self.offset)?;
@@ -134,7 +134,7 @@ impl Part {
 }
 
 pub(super) fn find(
-    parts: &VecDeque<Arc<Part>>,
+    parts: &VecDeque<Arc<SpilledBatch>>,
     request: &RequestId,
 ) -> io::Result<Option<CommittedRequest>> {
     let hash = hash(request);
@@ -146,9 +146,13 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// Whether a request from the log is spilled already. A table has seen all requests before its newest, so a false positive of the
-/// Bloom filter only skips a request that was evicted anyway.
-pub(super) fn is_replayed(parts: &VecDeque<Arc<Part>>, request: &RequestId, at: Position) -> bool {
+/// Whether a request replayed from the Raft log is already in a spill file. Checking the Bloom filter is enough: an older request was
+/// added before, so a false positive only skips one that has expired since.
+pub(super) fn is_replayed(
+    parts: &VecDeque<Arc<SpilledBatch>>,
+    request: &RequestId,
+    at: Position,
+) -> bool {
     parts.back().is_some_and(|last| {
         let (newest, newest_at) = &last.newest;
         let is_older = !at.reached(newest_at);

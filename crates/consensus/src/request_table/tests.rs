@@ -311,7 +311,7 @@ fn table_that_spills_knows_all_that_one_in_memory_knows() {
             }
             assert_eq!(spilling.order.numbers().end, count, "seed {seed}");
         }
-        assert!(spilling.order.len() <= COUNT_FREE && !spilling.spilled.is_empty());
+        assert!(spilling.order.len() <= COUNT_GUARANTEED && !spilling.spilled.is_empty());
         assert!(budget.file_handles.databases.used() <= 12, "seed {seed}");
         for number in (0..40).map(|_| random.u64(first..end)).chain([first, end]) {
             let [found, expected] = [&spilling, &whole].map(|it| it.get(&id(number)).unwrap());
@@ -365,6 +365,6 @@ fn requests_stay_in_memory_while_no_temporary_file_can_be_made() {
         }
         requests.add(id(number), outcome(number, 0));
     }
-    assert!(requests.order.len() <= COUNT_FREE);
+    assert!(requests.order.len() <= COUNT_GUARANTEED);
     assert_eq!(requests.get(&id(0)).unwrap(), Some(outcome(0, 0)));
 }

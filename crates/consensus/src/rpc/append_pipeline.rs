@@ -1,21 +1,13 @@
-//! Sends entries to a follower, with several messages in flight at once.
+//! Pipelines `AppendEntries` requests to a follower, so that a write need not wait for the previous flush and round trip.
 //!
-//! A follower responds to an append when it has flushed it. If appends went one by one, a write that just missed a
-//! message would wait for a whole flush and round trip before its own began. So appends have a connection of their own,
-//! on which requests and responses keep their order, and up to [`IN_FLIGHT_BYTES_MAX`] bytes are in flight.
+//! Appends use a dedicated, ordered connection, with up to [`IN_FLIGHT_BYTES_MAX`] bytes in flight. Heartbeats and votes use other
+//! connections, so a large append delays neither the leader's lease nor an election. A heartbeat never waits for the follower's disk.
 //!
-//! Heartbeats have another such connection, because openraft sends them from other tasks, and votes are single
-//! requests. So a large append delays neither a lease nor an election. Nor does a slow disk, since a heartbeat names an
-//! entry that the follower has flushed.
+//! A response acknowledges all entries up to it. After an error, a conflict or a higher vote, openraft starts a new pipeline at the
+//! last acknowledged entry.
 //!
-//! # How openraft uses a pipeline
-//!
-//! openraft reads ahead as long as the pipeline asks for requests. A response acknowledges all entries up to it. After an error, a
-//! conflict or a newer vote, it starts another pipeline at the last acknowledged entry. So a lost connection loses no entry, and the
-//! follower recognises a repeated one.
-//!
-//! Each heartbeat is a pipeline, so the connection stays open for the next one. A pipeline that fails, or is dropped with messages in
-//! flight, closes it: a late response must not be mistaken for that of a later message, and extend the lease.
+//! openraft also starts a pipeline for each heartbeat, so the connection is reused between pipelines. It is closed if one fails or is
+//! dropped with requests in flight. Otherwise a late response could be matched to a newer request, and wrongly extend the lease.
 
 use std::collections::VecDeque;
 
@@ -26,7 +18,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, timeout_at};
 
 use super::message::{AppendResponse, Request, Response};
-use super::network::{APPEND_WAIT, Peer, send_timeout};
+use super::network::{APPEND_TIMEOUT, Peer, send_timeout};
 use crate::Channel;
 use crate::codec::StoredPayload;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
@@ -118,7 +110,7 @@ where
 
     async fn send(&mut self, request: AppendEntriesRequest<Cell>) -> Result<(), Unreachable<Cell>> {
         let before = request.prev_log_id;
-        if !request.entries.is_empty() && self.peer.purge_mark.cuts_off(before) {
+        if !request.entries.is_empty() && self.peer.purge_mark.needs_purged_entries(before) {
             return Err(self
                 .peer
                 .unreachable(&"it is further behind than the log is kept for"));
@@ -128,14 +120,14 @@ where
             Some(kept) if !self.in_flight.is_empty() || !kept.requests.is_closed() => kept,
             Some(_) | None => {
                 let peer = &*self.peer;
-                let opened = peer.transport.open(peer.node, &peer.member, APPEND_WAIT);
+                let opened = peer.transport.open(peer.node, &peer.member, APPEND_TIMEOUT);
                 opened.await.map_err(|error| peer.unreachable(&error))?
             }
         };
         // Count the size before delta encoding, which is what the follower holds in memory.
         let whole = |entry: &CellEntry| StoredPayload(entry.payload.clone()).cached_bytes();
         let bytes: u64 = request.entries.iter().map(whole).sum();
-        // From here on the message is sent or the channel is dropped: the follower must get every delta.
+        // Encoding updates the connection's delta state. So if this message is not sent, the connection must be dropped.
         let request = Request::Append(request);
         let message = match channel.encoder.upgrade() {
             Some(encoder) => request.encode_with(Some(&mut encoder.lock())),

@@ -6,7 +6,7 @@
 //! The leader opens a connection to a follower when it has something to send, keeps it, and opens another when it ends.
 //! The follower closes it after a minute without a message, which costs the leader one handshake.
 //!
-//! If the handshake's response has [`DELTAS`], transactions go as [deltas](crate::delta) against what this connection
+//! If the handshake's response has [`DELTAS_HEADER`], transactions go as [deltas](crate::delta) against what this connection
 //! has carried.
 
 use std::pin::pin;
@@ -36,11 +36,11 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// The path of the WebSocket for appends.
 pub(crate) const APPEND_PATH: &str = "/tidemark/v1/raft/append";
 /// The header and value with which a follower advertises support for deltas.
-pub(crate) const DELTAS: (&str, &str) = ("tidemark-deltas", "1");
+pub(crate) const DELTAS_HEADER: (&str, &str) = ("tidemark-deltas", "1");
 /// Time without a message after which a connection is closed.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for sending a response.
-const SEND_WAIT: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Messages buffered in front of openraft, which itself queues up to 64. The leader limits their bytes.
 const READ_AHEAD: usize = 4;
 
@@ -78,12 +78,12 @@ pub(crate) async fn open(
     let (incoming, answers) = mpsc::channel(IN_FLIGHT_COUNT_MAX);
     let reads_deltas = response
         .headers()
-        .get(DELTAS.0)
-        .is_some_and(|it| it == DELTAS.1);
+        .get(DELTAS_HEADER.0)
+        .is_some_and(|it| it == DELTAS_HEADER.1);
     let owned = reads_deltas.then(Arc::default);
     let encoder = owned.as_ref().map(Arc::downgrade).unwrap_or_default();
     tokio::spawn(eager(async move {
-        carry(socket, outgoing, incoming).await;
+        forward_messages(socket, outgoing, incoming).await;
         drop(owned);
     }));
     Ok(Channel {
@@ -94,7 +94,7 @@ pub(crate) async fn open(
 }
 
 /// Forwards messages between the channels and the WebSocket, until the channel is dropped or the connection ends.
-async fn carry(
+async fn forward_messages(
     socket: WebSocketStream<Box<dyn Io>>,
     mut outgoing: mpsc::Receiver<Bytes>,
     incoming: mpsc::Sender<Bytes>,
@@ -145,7 +145,7 @@ pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
     let mut answers = pin!(consensus.handle_appends(incoming));
     let read = async {
         loop {
-            let message = match timeout(IDLE_MAX, source.next()).await {
+            let message = match timeout(IDLE_TIMEOUT, source.next()).await {
                 Ok(Some(Ok(message))) => message,
                 Ok(Some(Err(_)) | None) | Err(_) => break,
             };
@@ -174,13 +174,13 @@ pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
                 }
                 Err(RpcError::Stopped | RpcError::Full) => break,
             };
-            let sent = timeout(SEND_WAIT, sink.send(ws::Message::Binary(answer)));
+            let sent = timeout(SEND_TIMEOUT, sink.send(ws::Message::Binary(answer)));
             if !matches!(sent.await, Ok(Ok(()))) {
                 break;
             }
         }
         // The leader may be gone already.
-        let _ = timeout(SEND_WAIT, sink.close()).await;
+        let _ = timeout(SEND_TIMEOUT, sink.close()).await;
     };
     tokio::select! {
         () = read => {}

@@ -1,7 +1,6 @@
-//! Queries which payload kinds the other members support, and enables deltas in the log once all support them.
+//! Queries which kinds of log entry the other members support, and enables delta encoding of the Raft log once all do.
 //!
-//! No other member reads this voter's log files. But an older version cannot open a log with deltas, and an upgrade must be
-//! reversible until it has reached every member.
+//! Older releases cannot open a log with deltas. Waiting for all members keeps a rolling upgrade reversible until it is complete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::types::Cell;
 use crate::{Consensus, Member, Transport, TransportError};
 
 /// The timeout of a capabilities request.
-const ASK_WAIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest and longest pause before the members are asked again.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -76,7 +75,11 @@ async fn check_support(
     };
     let question = Request::Capabilities.encode();
     let question = question.map_err(|error| failed(error.to_string()))?;
-    let answer = timeout(ASK_WAIT, transport.call(node, member, question, ASK_WAIT)).await;
+    let answer = timeout(
+        QUERY_TIMEOUT,
+        transport.call(node, member, question, QUERY_TIMEOUT),
+    )
+    .await;
     let answer = answer.map_err(|late| failed(late.to_string()))??;
     match Response::decode(&answer) {
         Ok(Response::Capabilities { kind }) if kind >= wanted => Ok(()),

@@ -26,7 +26,7 @@ impl Consensus {
                 Response::Append(raft.append_entries(append).await.map_err(stopped)?.into())
             }
             Request::Vote(candidacy) => {
-                let held = self.inner.in_state(|state| *state.vote_ref()).await;
+                let held = self.inner.inspect_state(|state| *state.vote_ref()).await;
                 let request = candidacy.into_request(held.map_err(|_| RpcError::Stopped)?);
                 Response::Vote(raft.vote(request).await.map_err(stopped)?)
             }

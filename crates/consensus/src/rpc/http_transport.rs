@@ -1,12 +1,11 @@
 //! Sends a voter's messages as HTTP requests on keep-alive connections.
 //!
-//! `POST /tidemark/v1/raft` takes one message and returns one. The request carries the cluster secret, and names the
-//! voter and the incarnation that it is meant for. An unreachable voter is logged when it is lost and when it is back,
-//! not at every try.
+//! `POST /tidemark/v1/raft` takes one message and returns one. The request carries the cluster secret, and names the voter and the
+//! incarnation that it is meant for. An unreachable voter is logged once, and again when it responds.
 //!
-//! A vote has 300 ms, and between regions a new connection takes most of that. So the members' periodic requests to each other keep
-//! these connections open ([`HttpTransport::client`]). A request that timed out still runs to completion, so that its connection can
-//! be reused.
+//! A vote request times out after 300 ms, and connecting across regions takes most of that. So the members' periodic requests to each
+//! other keep these connections open ([`HttpTransport::client`]). A request that timed out still runs to completion, so that its
+//! connection can be reused.
 //!
 //! Appends have a connection of their own: see [`append_socket`].
 
@@ -32,7 +31,7 @@ pub const RAFT_PATH: &str = "/tidemark/v1/raft";
 /// Idle connections kept per voter. Appends, heartbeats and votes may be in flight at once.
 const IDLE_CONNECTIONS_MAX: usize = 4;
 /// How long a request keeps running after its timeout, so that its connection can be reused.
-const LATE_WAIT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A [`Transport`] over HTTP.
 #[derive(Debug)]
@@ -128,7 +127,7 @@ impl Transport for HttpTransport {
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();
         Box::pin(async move {
-            let at_most = within.saturating_add(LATE_WAIT);
+            let at_most = within.saturating_add(DRAIN_TIMEOUT);
             let sent = tokio::spawn(exchange(request, at_most));
             let answer = match timeout(within, sent).await {
                 Ok(ended) => ended.unwrap_or_else(|panicked| Err(panicked.to_string())),

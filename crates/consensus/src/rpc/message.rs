@@ -123,10 +123,10 @@ impl From<VoteRequest<Cell>> for Candidacy {
 }
 
 impl Candidacy {
-    /// Converts to openraft's request. `held` is the receiving voter's current vote.
+    /// Converts to openraft's vote request. `held` is the receiving voter's current vote.
     ///
-    /// A transfer overrides only the lease of the leader that began it. The message need not name that leader, since a term
-    /// has only one.
+    /// A voter rejects candidates during its leader's lease, unless that leader is transferring its leadership. A transfer is from
+    /// that leader if the candidate's term directly follows the term of `held`.
     pub(crate) fn into_request(self, held: CellVote) -> VoteRequest<Cell> {
         let is_next_term = held.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
         let is_from_held = self.is_transfer && held.is_committed() && is_next_term;
@@ -282,7 +282,7 @@ impl Request {
             KIND_CAPABILITIES => Self::Capabilities,
             got => return Err(damaged(format!("request of kind {got} is not known"))),
         };
-        all_read(r)?;
+        check_no_trailing_bytes(r)?;
         Ok(request)
     }
 }
@@ -371,7 +371,7 @@ impl Response {
             }
             got => return Err(damaged(format!("answer of kind {got} is not known"))),
         };
-        all_read(r)?;
+        check_no_trailing_bytes(r)?;
         Ok(answer)
     }
 }
@@ -467,7 +467,7 @@ fn crc(message: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn all_read(rest: &[u8]) -> io::Result<()> {
+fn check_no_trailing_bytes(rest: &[u8]) -> io::Result<()> {
     if rest.is_empty() {
         return Ok(());
     }

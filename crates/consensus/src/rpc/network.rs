@@ -34,7 +34,7 @@ use crate::{Channel, Member, Transport};
 
 /// The timeout for entries to be sent, flushed and acknowledged. A follower's disk may stall for longer than a heartbeat interval,
 /// and sending the entries again would not help it.
-pub(crate) const APPEND_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest network between voters that large transactions must work on, in bytes per millisecond.
 const BYTES_PER_MS_MIN: usize = 8 << 10;
 /// Shortest and longest pause between two polls of whether a snapshot is installed.
@@ -86,7 +86,7 @@ impl Peer {
         Response::decode(&answer).map_err(|error| unreachable(&error))
     }
 
-    /// Makes the error after which openraft backs off: no failure here is helped by an immediate retry.
+    /// Builds an `Unreachable` error, which makes openraft back off before it retries.
     pub(crate) fn unreachable(&self, reason: &dyn fmt::Display) -> Unreachable<Cell> {
         Unreachable::from_string(format!("{self:?}: {reason}"))
     }
@@ -238,5 +238,5 @@ impl RaftNetworkV2<Cell> for Peer {
 /// Returns the timeout for a message of this size to be sent, handled and acknowledged.
 pub(crate) fn send_timeout(bytes: usize) -> Duration {
     let sending_ms = u64::try_from(bytes / BYTES_PER_MS_MIN).unwrap_or(u64::MAX);
-    APPEND_WAIT.saturating_add(Duration::from_millis(sending_ms))
+    APPEND_TIMEOUT.saturating_add(Duration::from_millis(sending_ms))
 }

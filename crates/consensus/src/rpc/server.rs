@@ -17,7 +17,7 @@ use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tidemark_protocol::{NodeId, with_causes};
 use tokio::time::timeout;
 
-use super::append_socket::{self, APPEND_PATH, DELTAS};
+use super::append_socket::{self, APPEND_PATH, DELTAS_HEADER};
 use super::http_transport::RAFT_PATH;
 use crate::Consensus;
 use crate::error::RpcError;
@@ -25,7 +25,7 @@ use crate::error::RpcError;
 /// Largest message: one entry of the log, several small ones or a manifest, with their headers.
 const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
 /// The timeout for reading a voter's message.
-const MESSAGE_WAIT: Duration = Duration::from_secs(20);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Receives the messages of the other voters.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ impl RpcServer {
         }
     }
 
-    /// Refuses a request that names another node or incarnation. An address can be reassigned, and a disk can be lost. A node must
-    /// not stand in for votes and entries that it does not have, and a vote must not count twice.
+    /// Rejects a request that is addressed to another node id or incarnation (the id of a data directory). After an address is reused
+    /// or a disk is lost, this node lacks the votes and log of the intended voter, and must not respond in its place.
     fn refuse_misdirected(&self, headers: &HeaderMap) -> Option<Response> {
         let (node, incarnation) = (self.node, self.consensus.incarnation());
         let names = |header, this: &str| headers.get(header).is_some_and(|meant| meant == this);
@@ -80,7 +80,7 @@ async fn raft(State(server): State<Arc<RpcServer>>, request: Request) -> Respons
     if let Some(refusal) = server.refuse(&head.headers) {
         return refusal;
     }
-    let message = match timeout(MESSAGE_WAIT, to_bytes(body, MESSAGE_BYTES_MAX)).await {
+    let message = match timeout(MESSAGE_TIMEOUT, to_bytes(body, MESSAGE_BYTES_MAX)).await {
         Ok(Ok(message)) => message,
         Ok(Err(error)) => {
             return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();
@@ -130,7 +130,7 @@ async fn appends(
                         }
                     })
                 });
-            ([DELTAS], accepted).into_response()
+            ([DELTAS_HEADER], accepted).into_response()
         }
         Err(rejection) => rejection.into_response(),
     }

@@ -1,8 +1,7 @@
 //! Adapts a [`Machine`] to openraft's state machine.
 //!
-//! It tracks what Raft needs, the last applied entry and the membership, and leaves the databases to the machine. It
-//! makes nothing durable per entry, because the log does. The file of [`Applied`] says from where the log must be
-//! applied again.
+//! It tracks what Raft needs, the last applied entry and the membership, and leaves the databases to the machine. Applying an entry
+//! syncs nothing: after a restart, the Raft log is replayed from the index stored in [`Applied`].
 //!
 //! ```text
 //! durable <= applied <= installed             (the last only while a snapshot is being installed)
@@ -44,7 +43,7 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// How often progress is logged while a long backlog is applied.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Applies committed entries to a `Machine`, on behalf of openraft.
 pub(crate) struct MachineAdapter {
@@ -57,9 +56,9 @@ pub(crate) struct MachineAdapter {
     membership: StoredMembership,
     /// The machine has installed a snapshot up to this entry. Entries up to it are skipped.
     installed: Option<LogId>,
-    /// The incomplete command in contiguous chunks, with the state before its first chunk.
+    /// The large command being reassembled from consecutive entries, and the Raft state before its first chunk.
     reassembly: Reassembly<SnapshotMeta>,
-    /// The incomplete command in interleaved chunks, with the state before its first chunk.
+    /// The large command being reassembled from interleaved entries, and the Raft state before its first chunk.
     interleaved: InterleavedReassembly<SnapshotMeta>,
     durable: AppliedFile,
     signals: Signals,
@@ -70,7 +69,7 @@ pub(crate) struct MachineAdapter {
 pub(crate) struct Signals {
     /// The term of the last applied entry.
     pub(crate) applied_term: watch::Sender<Term>,
-    pub(crate) persists: watch::Sender<Persists>,
+    pub(crate) persists: watch::Sender<PersistProgress>,
     /// The command that this node, as leader, need not reassemble.
     pub(crate) own_command: OwnCommand,
     /// Cancelled when consensus stops, which ends installs early.
@@ -78,9 +77,9 @@ pub(crate) struct Signals {
     pub(crate) failure: Failure,
 }
 
-/// The count of persists, and the result of the last one.
+/// The progress of persists, the checkpoints of the state machine that allow the Raft log to be purged.
 #[derive(Clone, Debug)]
-pub(crate) struct Persists {
+pub(crate) struct PersistProgress {
     pub(crate) begun: u64,
     /// The number of the last persist that has ended. Persists end in order.
     pub(crate) ended: u64,
@@ -88,7 +87,7 @@ pub(crate) struct Persists {
     pub(crate) result: Result<Option<LogIndex>, Arc<str>>,
 }
 
-impl Default for Persists {
+impl Default for PersistProgress {
     fn default() -> Self {
         let result = Ok(None);
         Self {
@@ -106,7 +105,7 @@ struct AppliedFile {
     disk: Disk,
     /// Held while the file is replaced: one snapshot may be built while the next is begun.
     replacing: Arc<Mutex<()>>,
-    /// Never locked during a write: the log's thread may poll a task that reads it.
+    /// The file's cached content. Not locked during file I/O, which could block the Raft log's flush thread.
     current: Arc<Mutex<Applied>>,
 }
 
@@ -160,13 +159,13 @@ impl MachineAdapter {
     }
 
     /// Makes the adapter read the commands that [`LogStore::entries_stream`] leaves out.
-    pub(crate) fn reading_from(mut self, log: LogStore) -> Self {
+    pub(crate) fn with_log(mut self, log: LogStore) -> Self {
         self.log = Some(log);
         self
     }
 
     /// Replaces a blank placeholder by the real log entry. Prefetches up to `following` committed entries into `ahead`.
-    async fn with_command(
+    async fn load_command(
         &mut self,
         entry: io::Result<EntryResponder<Cell>>,
         following: usize,
@@ -254,7 +253,7 @@ impl MachineAdapter {
         } = std::mem::take(batch);
         if !entries.is_empty() {
             let applied = self.machine().apply(entries).await;
-            applied.map_err(|error| failed(&self.signals.failure, error))?;
+            applied.map_err(|error| record_fatal(&self.signals.failure, error))?;
         }
         for responder in responders {
             responder.send(());
@@ -342,16 +341,16 @@ impl RaftStateMachine<Cell> for MachineAdapter {
         let mut ahead = vec::IntoIter::default();
         while let Some(next) = entries.next().await {
             let (following, _) = entries.size_hint();
-            let next = self.with_command(next, following, &mut ahead).await;
+            let next = self.load_command(next, following, &mut ahead).await;
             let (entry, responder) =
                 next.inspect_err(|e| self.signals.failure.set("read the log", e))?;
             let log_id = entry.log_id;
             let term = Term(log_id.leader_id.term);
-            self.interleaved.pass(term);
+            self.interleaved.observe(term);
             match entry.payload {
-                EntryPayload::Blank => self.reassembly.pass(term),
+                EntryPayload::Blank => self.reassembly.observe(term),
                 EntryPayload::Membership(membership) => {
-                    self.reassembly.pass(term);
+                    self.reassembly.observe(term);
                     self.membership = StoredMembership::new(Some(log_id), membership);
                 }
                 // The installed snapshot covers this entry. Its responder is dropped, so its outcome is unknown.
@@ -398,7 +397,7 @@ impl RaftStateMachine<Cell> for MachineAdapter {
             if batch.is_full() {
                 self.apply_batch(&mut batch).await?;
                 self.applied = applied;
-                if logged.elapsed() >= PROGRESS_EVERY {
+                if logged.elapsed() >= PROGRESS_INTERVAL {
                     logged = Instant::now();
                     let index = log_id.index;
                     tracing::info!(from, index, "applying the log, which takes a while");
@@ -417,7 +416,7 @@ impl RaftStateMachine<Cell> for MachineAdapter {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
         };
-        // The durable state ends before any incomplete command.
+        // If a chunked command is incomplete, record the log id before its first chunk, so that a restart replays all chunks.
         let begun = [self.reassembly.before(), self.interleaved.before()];
         let begun = begun.into_iter().flatten().cloned();
         let durable = begun.min_by_key(|before| before.last_log_id);
@@ -437,7 +436,7 @@ impl RaftStateMachine<Cell> for MachineAdapter {
         content: SnapshotContent,
     ) -> io::Result<()> {
         let taken = self.install_from_peer(meta.clone(), content).await;
-        taken.map_err(|error| failed(&self.signals.failure, error))?;
+        taken.map_err(|error| record_fatal(&self.signals.failure, error))?;
         self.membership = meta.last_membership.clone();
         self.note_applied(meta.last_log_id);
         Ok(())
@@ -461,7 +460,7 @@ impl RaftSnapshotBuilder<Cell> for SnapshotBuilder {
         let persisting = persisting.ok_or_else(|| io::Error::other("a snapshot is built once"))?;
         let manifest = match persisting.await {
             Ok(manifest) => manifest,
-            Err(error) => return self.refused("persist", error),
+            Err(error) => return self.handle_persist_error("persist", error),
         };
         let meta = self.meta.clone();
         let applied = Applied {
@@ -470,9 +469,9 @@ impl RaftSnapshotBuilder<Cell> for SnapshotBuilder {
             manifest: manifest.clone(),
         };
         if let Err(error) = self.durable.advance(applied).await {
-            return self.refused("write what is durable", error);
+            return self.handle_persist_error("write what is durable", error);
         }
-        self.ended(Ok(meta.last_log_id.map(|last| LogIndex(last.index))));
+        self.publish_result(Ok(meta.last_log_id.map(|last| LogIndex(last.index))));
         // openraft keeps only the metadata of this snapshot. It sends the one from `get_current_snapshot`.
         let source = String::new();
         Ok(Snapshot {
@@ -483,7 +482,7 @@ impl RaftSnapshotBuilder<Cell> for SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    fn ended(&self, result: Result<Option<LogIndex>, Arc<str>>) {
+    fn publish_result(&self, result: Result<Option<LogIndex>, Arc<str>>) {
         let ended = self.number;
         self.signals.persists.send_modify(|persists| {
             persists.ended = ended;
@@ -493,7 +492,7 @@ impl SnapshotBuilder {
 
     /// Handles a failed persist. A full disk or blocking readers only delay a purge, so the persist is retried later. Any other disk
     /// error leaves the files in an unknown state, and is fatal.
-    fn refused<E>(&self, what: &str, error: E) -> io::Result<CellSnapshot>
+    fn handle_persist_error<E>(&self, what: &str, error: E) -> io::Result<CellSnapshot>
     where
         E: std::error::Error + Send + Sync + 'static,
     {
@@ -503,9 +502,9 @@ impl SnapshotBuilder {
         }
         let reason = describe(what, &error);
         tracing::warn!(reason, "applied entries are not durable without the log");
-        self.ended(Err(reason.into()));
-        // An error would end consensus, while an empty snapshot changes nothing. The durable state cannot be returned
-        // instead: it may be a peer's that openraft has not accepted.
+        self.publish_result(Err(reason.into()));
+        // Return an empty snapshot, which openraft ignores; an error would shut it down. The last persisted snapshot will not do,
+        // because it may be one from a peer that openraft has not accepted yet.
         Ok(Applied::default().into_snapshot(String::new()))
     }
 }
@@ -523,7 +522,7 @@ async fn join(chunks: Complete) -> io::Result<Command> {
     joined.await.map_err(panicked)?.map_err(io::Error::other)
 }
 
-fn failed(failure: &Failure, error: MachineError) -> io::Error {
+fn record_fatal(failure: &Failure, error: MachineError) -> io::Error {
     failure.set("the machine failed", &error);
     io::Error::other(error)
 }

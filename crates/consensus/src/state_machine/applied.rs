@@ -1,4 +1,4 @@
-//! The file `applied`, which says up to which entry the databases are durable without the log.
+//! The file `applied`, which records the last Raft log entry whose effects are synced to the database files.
 //!
 //! It is replaced whole after every persist, before the log is purged. Startup replays the log from that entry on. The file also
 //! holds the membership at that entry, and the manifest for a peer that is too far behind. The byte table is in
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tidemark_host::{DiskPath, if_exists};
 
 use crate::codec::{
-    damaged, get_log_id, get_membership, no_flags, put_log_id, put_membership, take,
+    damaged, get_log_id, get_membership, put_log_id, put_membership, reject_flags, take,
 };
 use crate::types::{LogId, StoredMembership};
 
@@ -89,7 +89,7 @@ impl Applied {
                 "has version {version}, this build reads {VERSION}"
             )));
         }
-        no_flags(&mut r)?;
+        reject_flags(&mut r)?;
         let crc = u32::from_le_bytes(take(&mut r)?);
         let expected = crc32fast::hash(r);
         if crc != expected {

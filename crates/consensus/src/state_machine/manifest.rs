@@ -1,18 +1,13 @@
-//! The manifest: the position of every database after one entry of the log.
+//! The manifest lists the position of every database as of one Raft log index. It is the content of a Raft snapshot, and is saved to
+//! the file `chain` before the log is purged.
 //!
-//! A persist writes it to the file `chain`, before consensus records that the log may be purged. The same bytes are the
-//! data of Raft's snapshot, and say what a voter needs to start from that entry.
+//! It makes the replay after a restart deterministic. A transaction is skipped unless it builds on its database's position. The
+//! database files may be ahead of the replay, so that check starts from the manifest's positions instead.
 //!
-//! After a restart the log is applied again, including transactions that were refused because their base did not match. Judged by the
-//! position of the files, which may be later, one of those could be mistaken for a transaction that the files already contain. Judged
-//! from the manifest's positions, each is accepted or refused as it was the first time.
+//! The replay may start before the manifest's index: after a crash between writing `chain` and `applied`, or if a chunked command was
+//! incomplete. The state machine then skips the entries up to that index.
 //!
-//! The repeated entries may begin before the manifest: after a crash between this file and `applied`, or after a
-//! persist during a chunked command. So the manifest has the index of its entry, and the machine skips entries up to
-//! it.
-//!
-//! The bytes are little-endian: magic, index, count, then uuid, epoch, seq and checksum of each database, then the
-//! CRC-32 of all that. The file is replaced whole.
+//! The layout is little-endian: magic, index, count, then uuid, epoch, seq and checksum of each database, then a CRC-32.
 
 use std::collections::HashMap;
 use std::io;
@@ -79,7 +74,7 @@ impl ManifestFile {
     pub fn save(&self, index: Option<LogIndex>, bytes: &[u8]) -> io::Result<()> {
         let mut saved = self.saved.lock();
         if saved.index <= index {
-            let marked = saved.needs_cells.then(|| with_cells(bytes));
+            let marked = saved.needs_cells.then(|| to_version_3(bytes));
             self.path.replace(marked.as_deref().unwrap_or(bytes))?;
             saved.index = index;
         }
@@ -90,7 +85,7 @@ impl ManifestFile {
     pub fn require_cells(&self) -> io::Result<()> {
         let mut saved = self.saved.lock();
         if !saved.needs_cells {
-            self.path.replace(&with_cells(&read(&self.path)?.0))?;
+            self.path.replace(&to_version_3(&read(&self.path)?.0))?;
             saved.needs_cells = true;
         }
         Ok(())
@@ -107,7 +102,7 @@ fn read(path: &DiskPath) -> io::Result<(Vec<u8>, Manifest)> {
 }
 
 /// Converts a valid encoded manifest to version 3.
-fn with_cells(bytes: &[u8]) -> Vec<u8> {
+fn to_version_3(bytes: &[u8]) -> Vec<u8> {
     let mut marked = [MAGIC_WITH_CELLS, &bytes[MAGIC.len()..bytes.len() - 4]].concat();
     marked.put_u32_le(crc32fast::hash(&marked));
     marked

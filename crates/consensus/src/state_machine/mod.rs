@@ -57,25 +57,20 @@ pub trait Machine: Send + 'static {
     /// It must be idempotent: after a restart, all entries since the last persist come again.
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError>;
 
-    /// Starts to make everything applied so far durable without the log, by a checkpoint and an fsync of each database
-    /// that is behind.
+    /// Starts to checkpoint and fsync every database that has unsynced changes. Later `apply` calls run concurrently.
     ///
-    /// It is called between two calls of `apply`, so "so far" is exact, and the future runs beside later calls. When it
-    /// resolves, the log may be purged up to this point. If it fails, the log stays, and another persist may be tried.
+    /// Once the future resolves, the Raft log may be purged of all entries applied before this call. A failure may be retried.
     ///
-    /// The manifest is small, and says what a node must fetch to start from here. Consensus only stores it.
+    /// The result is the encoded manifest (each database's position), which consensus stores as its snapshot.
     fn persist(&mut self) -> Persisting;
 
-    /// Installs the state that a peer's manifest describes, when the log no longer has the entries for it. It fetches
-    /// what is missing from the base URL `source`, and everything is durable when it returns. Only a cell of several
-    /// voters calls it.
+    /// Installs a Raft snapshot: fetches the databases of `manifest` that are missing or stale from the peer at the base URL
+    /// `source`, and makes them durable.
     ///
-    /// After a success, the entries that the manifest covers never come. The fetched state may be newer than the
-    /// manifest, and the later entries still come, as after a restart.
+    /// `apply` then continues with the entry after the manifest. The fetched databases may already contain some of those entries.
     ///
-    /// It takes as long as the fetch takes, and times out if the peer stops responding. The node follows and votes meanwhile. The
-    /// future may be dropped at any await, and an error is not final. Both must leave what a crash at that point would leave, because
-    /// entries or another manifest may follow.
+    /// It times out only if the peer stops responding. The node keeps appending and voting meanwhile. An error, or cancellation at
+    /// any await, must leave a crash-consistent state, because `apply` or another `install` may follow.
     async fn install(&mut self, manifest: Bytes, source: &str) -> Result<(), MachineError>;
 
     /// The position of a database after the last applied entry, unless it never had a transaction.

@@ -76,7 +76,7 @@ impl SnapshotReceiver {
             return Ok(InstallStatus::Installed { vote: held });
         }
         if snapshot.meta.last_log_id <= applied {
-            // There is nothing to install. The leader counts the response like one to an append.
+            // The snapshot is already applied. Pass it to openraft anyway, since the leader treats the response like an append's.
             let answer = raft.install_full_snapshot(vote, snapshot).await?;
             return Ok(InstallStatus::Installed { vote: answer.vote });
         }

@@ -361,7 +361,7 @@ async fn a_read_is_bounded_in_bytes_and_never_empty() {
         .await;
     assert!(streamed.iter().all(|it| it.payload == EntryPayload::Blank));
     let (home, recorder) = (TempDir::new().unwrap(), Recorder::default());
-    let mut machine = state_machine(home.path(), recorder.clone()).reading_from(log);
+    let mut machine = state_machine(home.path(), recorder.clone()).with_log(log);
     let streamed = stream::iter(streamed).map(|entry| Ok((entry, None)));
     machine.apply(streamed).await.unwrap();
     assert_eq!(recorder.seqs(), Vec::from_iter(1..=8));

@@ -7,7 +7,7 @@ use anyhow::bail;
 use super::rows::Cell;
 use super::value::{hex_digits, is_null_word, is_quoted_word};
 use crate::excerpt;
-use crate::number::{Number, infinity, is_digits, with_point};
+use crate::number::{Number, is_digits, normalize_decimal, parse_infinity};
 use crate::options::RowOptions;
 use crate::table::{Affinity, Column};
 
@@ -25,8 +25,8 @@ pub(super) struct ColumnStats {
     has_prose: bool,
     /// Numbers that would not print the same again, such as `007` and `+49`.
     codes: Tally,
-    /// Cells that are numbers only among other numbers, such as `12E3` and `inf`.
-    doubtful: Tally,
+    /// Cells such as `12E3` and `inf`, which count as numbers only if the column also has ordinary numbers.
+    ambiguous: Tally,
     /// Numbers with a comma, which may be a decimal one.
     commas: Tally,
     /// Numbers that would lose digits as a 64-bit integer or a double.
@@ -35,7 +35,7 @@ pub(super) struct ColumnStats {
     thousands: Tally,
     /// Numbers such as `1.5`, whose point must be a decimal point.
     points: Tally,
-    /// Numbers such as `1.10`, which may be versions if others have one decimal.
+    /// Numbers with a trailing zero, such as `1.10`. They may be version numbers, for which the zero matters.
     padded: Tally,
     has_one_decimal: bool,
     /// Words that other programs write for NULL.
@@ -77,7 +77,9 @@ impl ColumnStats {
         }
         self.filled += 1;
         self.hex += u64::from(hex_digits(text).is_some());
-        let pointed = (!is_digits(text)).then(|| with_point(text)).flatten();
+        let pointed = (!is_digits(text))
+            .then(|| normalize_decimal(text))
+            .flatten();
         let read = pointed.as_deref().filter(|_| options.decimal_comma);
         let Some(number) = Number::parse(read.unwrap_or(text)) else {
             if is_null_word(text) {
@@ -90,7 +92,7 @@ impl ColumnStats {
             }
             return match pointed {
                 Some(_) if text.contains(',') => self.commas.add(text, line),
-                _ if infinity(text).is_some() => self.doubtful.add(text, line),
+                _ if parse_infinity(text).is_some() => self.ambiguous.add(text, line),
                 _ => {
                     self.has_prose = self.has_prose || pointed.is_none() && !is_amount(text);
                     self.words.add(text, line);
@@ -121,8 +123,8 @@ impl ColumnStats {
         let is_signed_amount = number.fraction.is_some() && read.is_some();
         if number.has_leading_zero() || text.starts_with('+') && !is_signed_amount || text == "-0" {
             self.codes.add(text, line);
-        } else if is_doubtful(number, text) {
-            self.doubtful.add(text, line);
+        } else if is_ambiguous_number(number, text) {
+            self.ambiguous.add(text, line);
         } else if number.is_whole() && !is_too_large {
             self.integers += 1;
         } else {
@@ -138,13 +140,13 @@ impl ColumnStats {
     pub(super) fn affinity(&self, options: &RowOptions) -> Affinity {
         let is_grouped = options.decimal_comma
             && self.integers > 0
-            && self.doubtful.count < self.thousands.count;
+            && self.ambiguous.count < self.thousands.count;
         if self.is_empty()
             || self.words.count + self.codes.count + self.commas.count > 0
             || self.mixed_points(options).is_some()
         {
             Affinity::Text
-        } else if self.reals == 0 && (self.doubtful.count == 0 || is_grouped) {
+        } else if self.reals == 0 && (self.ambiguous.count == 0 || is_grouped) {
             Affinity::Integer
         } else if self.reals > 0 && self.long.count == 0 {
             Affinity::Real
@@ -154,7 +156,7 @@ impl ColumnStats {
     }
 
     /// Explains why a new column is TEXT, if it looks numeric.
-    pub(super) fn why_text(&self, options: &RowOptions) -> Option<String> {
+    pub(super) fn explain_text_type(&self, options: &RowOptions) -> Option<String> {
         if let Some(word) = &self.words.first {
             if !self.has_prose {
                 return Some(format!(
@@ -180,7 +182,11 @@ impl ColumnStats {
         if let Some(mixed) = self.mixed_points(options) {
             return Some(format!("is text, because it {mixed}"));
         }
-        let code = self.codes.first.as_ref().or(self.doubtful.first.as_ref())?;
+        let code = self
+            .codes
+            .first
+            .as_ref()
+            .or(self.ambiguous.first.as_ref())?;
         Some(format!("is text, to keep {code} as it is written"))
     }
 
@@ -293,7 +299,7 @@ impl ColumnStats {
 }
 
 /// Whether a numeric-looking cell may instead be a product code (`12E3`), an ordinal (`1.`) or an IP address.
-fn is_doubtful(number: Number<'_>, text: &str) -> bool {
+fn is_ambiguous_number(number: Number<'_>, text: &str) -> bool {
     let is_scientific = |exponent: &str| {
         number.fraction.is_some()
             || exponent.starts_with(['-', '+'])

@@ -62,7 +62,7 @@ pub(super) fn columns(
             ));
         }
         columns.push(match known {
-            Some(table) => table.settable(&name, script)?.cloned(),
+            Some(table) => table.writable_column(&name, script)?.cloned(),
             None => Some(Column::new(name, survey.affinity(options))),
         });
     }

@@ -1,6 +1,6 @@
-//! Finds the table in a file: its delimiter, its header below any title, and its end above any footer.
+//! Detects the layout of a CSV file: its delimiter, its header line (which may follow a title), and any footer.
 //!
-//! Every line that is left out gets a note.
+//! Skipped title and footer lines are reported to the user.
 
 use std::cmp::Reverse;
 
@@ -16,7 +16,7 @@ use crate::table::Table;
 
 /// The delimiters that are detected. Of two that fit equally well the first wins, since it is rarer inside cells.
 const DELIMITERS: [u8; 4] = *b"\t;,|";
-/// Rarer delimiters, which only get a note.
+/// Uncommon delimiters. They are never chosen automatically, only suggested to the user.
 const RARE_DELIMITERS: [u8; 6] = *b":~^ \x01\x1f";
 /// The number of rows in which the delimiter and the header are looked for.
 const SAMPLE_ROWS: usize = 100;
@@ -35,7 +35,7 @@ pub(super) struct Layout<'t> {
 }
 
 impl<'t> Layout<'t> {
-    /// Returns `None` for a blank file. `usual` is the delimiter that the file's name suggests.
+    /// Detects the layout, or returns `None` for a blank file. `usual` is the delimiter that the file extension suggests.
     pub(super) fn find(
         text: &'t str,
         usual: u8,
@@ -46,7 +46,7 @@ impl<'t> Layout<'t> {
         let (start, declared) = start(text, options)?;
         let sample = match options.delimiter.or(declared) {
             Some(delimiter) => Sample::new(&start, delimiter, known, options),
-            None => detect(&start, usual, known, options, script)?,
+            None => detect_delimiter(&start, usual, known, options, script)?,
         };
         let mut body = sample.start.clone();
         if sample.header > 0 {
@@ -68,8 +68,8 @@ impl<'t> Layout<'t> {
         body.dialect.is_spaced = is_spaced(&body);
         let is_one_column_export = body.line == 1 && is_one_column_export(&body);
         if !options.quotes && !options.no_quotes && !is_one_column_export {
-            body.dialect.has_quotes =
-                !text_tables::has_frame(text) && quotes::enclose_cells(&body, known, script)?;
+            body.dialect.has_quotes = !text_tables::has_table_border(text)
+                && quotes::uses_csv_quoting(&body, known, script)?;
         }
         let Some(first) = body.clone().next().transpose()? else {
             return Ok(None);
@@ -234,7 +234,7 @@ fn start<'t>(text: &'t str, options: &RowOptions) -> anyhow::Result<(Rows<'t>, O
 }
 
 /// Chooses the delimiter that gives the header several cells, and the most rows the same number.
-fn detect<'t>(
+fn detect_delimiter<'t>(
     start: &Rows<'t>,
     usual: u8,
     known: Option<&Table>,
@@ -326,7 +326,7 @@ struct Score {
     fitting_rows: usize,
     has_no_title: bool,
     is_common: bool,
-    /// A comma with a space behind it is more likely part of a name, as in `price, EUR`.
+    /// False if a space follows every comma in the header. Such commas are probably part of a name, as in `price, EUR`.
     is_unspaced: bool,
     cells: usize,
 }
@@ -370,7 +370,7 @@ impl<'t> Sample<'t> {
             .filter(|row| row.cells.len() == cells || row.width() == cells)
             .count();
         let is_common = b",;\t".contains(&self.start.dialect.delimiter);
-        // With a wrong delimiter, a header in quotes cannot be read, and another row takes its place.
+        // Check that the first row parses: a wrong delimiter makes a quoted header unparsable, so `rows` would lack it.
         let mut lines = self.start.clone();
         let first = lines.find(|row| !row.as_ref().is_ok_and(Row::is_blank))?;
         let is_table = cells > 1
@@ -461,8 +461,8 @@ fn header_below_title(rows: &[Row<'_>], delimiter: u8) -> Option<usize> {
         let figures = rows.filter(|row| row.cells[column].looks_numeric()).count();
         !header.cells[column].looks_numeric() && 2 * figures > fitting
     });
-    // Single words above are more likely the start of a one-column file whose later cells hold lists. With `|` one word is enough,
-    // because our shell and our earlier exports do not quote that character.
+    // If the rows above are single words, this is probably no title but a one-column file whose later cells hold lists (`a|b`). For
+    // `|`, one such row is enough evidence, because the shell and older exports leave that character unquoted.
     let is_word = |row: &Row<'_>| {
         row.cells.len() == 1 && !row.raw.contains(' ') && !row.cells[0].looks_numeric()
     };

@@ -12,7 +12,7 @@ use crate::script::Script;
 use crate::table::Table;
 
 /// Returns whether quotation marks enclose the cells of these rows. The first row is the header.
-pub(super) fn enclose_cells(
+pub(super) fn uses_csv_quoting(
     rows: &Rows<'_>,
     known: Option<&Table>,
     script: &mut Script,
@@ -29,7 +29,9 @@ pub(super) fn enclose_cells(
     }
     let leaves_open = |line: &str| line.contains('\r') || line.matches('"').count() % 2 == 1;
     if rows.rest.lines().any(leaves_open)
-        && let Some(row) = rows.filled().find(|row| swallows_rows(row, rows.dialect))
+        && let Some(row) = rows
+            .filled()
+            .find(|row| is_merged_by_quote(row, rows.dialect))
     {
         let doubt = format!(
             "the quote opened on line {} encloses lines that look like rows",
@@ -63,7 +65,7 @@ fn first_literal_quote(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
                 continue;
             }
             let spans_cells =
-                cell.text.contains(['\t', '\n']) && !swallows_rows(&row, rows.dialect);
+                cell.text.contains(['\t', '\n']) && !is_merged_by_quote(&row, rows.dialect);
             if line == rows.line || cell.text.contains('"') || spans_cells {
                 return None;
             }
@@ -71,7 +73,7 @@ fn first_literal_quote(rows: &Rows<'_>, known: Option<&Table>) -> Option<u64> {
             first.get_or_insert(line);
         }
     }
-    // A program that quotes does so for all texts, or for those that need it. Any other pattern means literal quotes.
+    // CSV writers quote either all texts or only those that need it. If the file does neither, its quotes are literal text.
     first
         .filter(|_| has_stray || has_bare_text && !has_needed && !quotes_among_numbers(rows, known))
 }
@@ -95,12 +97,14 @@ fn quotes_among_numbers(rows: &Rows<'_>, known: Option<&Table>) -> bool {
         .zip(seen)
         .any(|(name, (quotes, numbers, texts))| {
             let column = known.and_then(|table| table.column(&name.text));
-            quotes && !texts && column.map_or(numbers, |column| column.affinity.reads_words())
+            quotes
+                && !texts
+                && column.map_or(numbers, |column| column.affinity.parses_number_words())
         })
 }
 
-/// Whether a row has several lines that would each be a row, with numbers in the same columns.
-fn swallows_rows(row: &Row<'_>, dialect: Dialect) -> bool {
+/// Whether a stray quote seems to have merged several rows: each line of `row` would be a valid row by itself.
+fn is_merged_by_quote(row: &Row<'_>, dialect: Dialect) -> bool {
     if row.cells.len() == 1 || !row.raw.contains(['\n', '\r']) || row.raw.contains("\"\"") {
         return false;
     }

@@ -1,6 +1,6 @@
 //! Splits CSV into rows and cells.
 //!
-//! The `csv` crate cannot do this for us: it accepts every misplaced quote, and does not say which cells had quotes.
+//! Unlike the `csv` crate, this parser rejects misplaced quotes, and reports which cells were quoted.
 
 use std::borrow::Cow;
 
@@ -114,11 +114,11 @@ impl<'t> Rows<'t> {
                     && !typed.ends_with('"')
                     && !typed.contains("\\\"")
             };
-            match self.quoted(inside) {
-                Ok((text, _)) if is_indented && line_ends(text) > 0 => {}
+            match self.split_quoted(inside) {
+                Ok((text, _)) if is_indented && count_line_ends(text) > 0 => {}
                 Ok((text, after)) => {
                     self.rest = after;
-                    self.line += line_ends(text);
+                    self.line += count_line_ends(text);
                     let text = match text.contains('"') {
                         true => text.replace("\"\"", "\"").into(),
                         false => text.into(),
@@ -145,7 +145,7 @@ impl<'t> Rows<'t> {
     }
 
     /// Splits the text after an opening quote into the quoted part and what follows the closing quote.
-    fn quoted(&self, inside: &'t str) -> Result<(&'t str, &'t str), QuoteError> {
+    fn split_quoted(&self, inside: &'t str) -> Result<(&'t str, &'t str), QuoteError> {
         let mut end = 0;
         loop {
             end += inside[end..]
@@ -164,7 +164,7 @@ impl<'t> Rows<'t> {
         {
             return Err(QuoteError::Misplaced(
                 self.line,
-                self.line + line_ends(text),
+                self.line + count_line_ends(text),
             ));
         }
         Ok((text, after))
@@ -182,7 +182,7 @@ impl<'t> Rows<'t> {
     }
 }
 
-fn line_ends(text: &str) -> u64 {
+fn count_line_ends(text: &str) -> u64 {
     let lone = text
         .split('\r')
         .skip(1)

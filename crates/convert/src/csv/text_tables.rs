@@ -4,7 +4,7 @@
 
 use anyhow::bail;
 
-/// The number of lines that decide whether a text is in columns.
+/// The number of lines sampled to detect a table with aligned columns.
 const SAMPLE_LINES: usize = 100;
 /// How many characters of a line are searched for a gap between columns.
 const WIDTH_MAX: usize = 1000;
@@ -12,7 +12,7 @@ const ADVICE: &str = "write the rows with `sqlite3 -csv -header`, or `--mode csv
 
 /// Fails if the text is a formatted table that would be misread. Returns a note if that is possible, but unlikely.
 pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
-    let lines: Vec<_> = filled(text)
+    let lines: Vec<_> = non_empty_lines(text)
         .map(|(_, line)| line)
         .take(SAMPLE_LINES)
         .collect();
@@ -21,8 +21,8 @@ pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
     };
     let mode = if first.starts_with(['┌', '╭']) && first.contains('─') {
         "box"
-    } else if has_frame(text) {
-        return check_frame(text);
+    } else if has_table_border(text) {
+        return check_bordered_table(text);
     } else if first.contains(['\x1e', '\x1f']) && text.trim_ascii_end().ends_with('\x1e') {
         "ascii"
     } else if is_mode_quote(&lines) {
@@ -40,17 +40,18 @@ pub(super) fn check(text: &str) -> anyhow::Result<Option<String>> {
     )
 }
 
-/// Whether the text begins as `.mode table` or `.mode markdown` does. Quotation marks are text there.
-pub(super) fn has_frame(text: &str) -> bool {
-    let mut lines = filled(text).map(|(_, line)| line);
+/// Whether the text starts like the output of sqlite3's `.mode table` or `.mode markdown`, which do not quote cells.
+pub(super) fn has_table_border(text: &str) -> bool {
+    let mut lines = non_empty_lines(text).map(|(_, line)| line);
     let (first, second) = (lines.next().unwrap_or(""), lines.next().unwrap_or(""));
     first.starts_with('+') && is_separator(first) && second.starts_with('|')
         || first.starts_with('|') && is_separator(second)
 }
 
-fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
-    let rows = || filled(text).filter(|(_, line)| line.starts_with('|') && !is_border(line));
-    let mut rules = filled(text).filter(|(_, line)| is_border(line));
+fn check_bordered_table(text: &str) -> anyhow::Result<Option<String>> {
+    let rows =
+        || non_empty_lines(text).filter(|(_, line)| line.starts_with('|') && !is_border(line));
+    let mut rules = non_empty_lines(text).filter(|(_, line)| is_border(line));
     let is_table = text.trim_start().starts_with('+');
     let mode = if is_table { "table" } else { "markdown" };
     let bars = |line: &str| line.matches('|').count();
@@ -58,7 +59,7 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     let doubt = if let Some((number, _)) = rows().find(|(_, line)| bars(line) > header) {
         format!("a cell on line {number} has a bar")
     } else if is_table
-        && filled(text)
+        && non_empty_lines(text)
             .last()
             .is_some_and(|(_, line)| line.starts_with('|'))
     {
@@ -70,7 +71,7 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
             Some(((number, _), _)) => format!("the row on line {number} has several lines"),
             None => return Ok(None),
         }
-    } else if let Some(number) = continued_row(text, is_table) {
+    } else if let Some(number) = find_continuation_line(text, is_table) {
         let has_id = |line: &str| {
             let first = line.split('|').nth(1);
             first.is_some_and(|cell| cell.trim().parse::<i64>().is_ok())
@@ -96,12 +97,12 @@ fn check_frame(text: &str) -> anyhow::Result<Option<String>> {
     )
 }
 
-/// Finds a line that has empty cells where the line above has values. It may be a row with NULLs, or the rest of a text with a line
-/// break. Without separator lines, the two look the same.
-fn continued_row(text: &str, is_table: bool) -> Option<usize> {
-    let mut lines = filled(text).skip(usize::from(is_table));
+/// Finds a line that may continue a multi-line cell of the row above: it has empty cells where that row has values. Such a line
+/// cannot be distinguished from a separate row with NULLs.
+fn find_continuation_line(text: &str, is_table: bool) -> Option<usize> {
+    let mut lines = non_empty_lines(text).skip(usize::from(is_table));
     let ((_, header), (_, rule)) = (lines.next()?, lines.next()?);
-    // This is not sqlite3's format. Other programs, and people, write each row on one line.
+    // Only sqlite3 spreads a row over several lines, and this separator line is not in its format.
     if rule.contains([' ', ':']) || header.chars().count() != rule.len() {
         return None;
     }
@@ -115,7 +116,7 @@ fn continued_row(text: &str, is_table: bool) -> Option<usize> {
     let mut found = None;
     for (number, row) in rows {
         let is_part = row.iter().zip(&above).all(|(has, above)| *above || !has);
-        // `.mode table` omits separators only if no row spans lines, or if there is one row. This line is a second row.
+        // This line must be a second row. `.mode table` would separate rows with lines if any were multi-line, so none is.
         if is_table && !is_part {
             return None;
         }
@@ -181,6 +182,6 @@ fn is_border(line: &str) -> bool {
 }
 
 /// Returns the lines that are not empty, with their numbers.
-fn filled(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn non_empty_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines()).filter(|(_, line)| !line.is_empty())
 }

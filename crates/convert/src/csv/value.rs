@@ -5,7 +5,7 @@ use tidemark_protocol::{ValueRef, dump};
 
 use super::rows::Cell;
 use crate::excerpt;
-use crate::number::{Number, infinity, with_point};
+use crate::number::{Number, normalize_decimal, parse_infinity};
 use crate::options::RowOptions;
 use crate::script::text as quote;
 use crate::table::{Affinity, Column};
@@ -15,7 +15,7 @@ pub(super) fn takes_default(cell: &Cell<'_>, column: &Column, options: &RowOptio
     column.has_default && (column.is_required || options.use_defaults) && is_missing(cell, column)
 }
 
-/// Whether the cell has no value. `""` counts as a value, except in a numeric column that keeps no empty texts.
+/// Whether the cell is a missing value. A quoted `""` is one only in a numeric column without `keeps_empty_texts`.
 fn is_missing(cell: &Cell<'_>, column: &Column) -> bool {
     match column.affinity.is_numeric() {
         true if cell.is_blank() => !(cell.is_quoted && column.keeps_empty_texts),
@@ -70,17 +70,20 @@ fn write_numeric(
     options: &RowOptions,
     out: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
-    let pointed = options.decimal_comma.then(|| with_point(text)).flatten();
+    let pointed = options
+        .decimal_comma
+        .then(|| normalize_decimal(text))
+        .flatten();
     if let Some(number) = Number::parse(pointed.as_deref().unwrap_or(text).trim()) {
         return number.write(affinity, options.round_numbers, out);
     }
     let is_strict = affinity.is_strict();
     let is_for_numbers = is_strict || affinity == Affinity::Decimal;
-    if is_for_numbers && let Some(real) = infinity(text) {
+    if is_for_numbers && let Some(real) = parse_infinity(text) {
         dump::write_value(out, ValueRef::Real(real));
         return Ok(());
     }
-    if is_for_numbers && text.contains(',') && with_point(text).is_some() {
+    if is_for_numbers && text.contains(',') && normalize_decimal(text).is_some() {
         bail!(
             "\"{}\" is no number: is it a decimal comma? (--decimal-comma)",
             excerpt(text)

@@ -89,7 +89,7 @@ impl<'t> Objects<'t> {
                 is_list,
             });
             let may_open = self.unwraps_d1 && self.open.len() <= ANSWERS_NESTED_MAX;
-            let Some(rows) = object.rows_of_answer().filter(|_| may_open) else {
+            let Some(rows) = object.d1_result_rows().filter(|_| may_open) else {
                 return Ok(Some(object));
             };
             self.has_unwrapped_d1 = true;
@@ -145,7 +145,7 @@ pub(super) struct Object<'t>(pub(super) Vec<(String, &'t RawValue)>);
 
 impl<'t> Object<'t> {
     /// Returns the list in an answer of `wrangler d1 execute --json`, of our shell, or of D1's API.
-    fn rows_of_answer(&self) -> Option<&'t str> {
+    fn d1_result_rows(&self) -> Option<&'t str> {
         let get = |name: &str| {
             self.0
                 .iter()

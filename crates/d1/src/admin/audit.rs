@@ -26,7 +26,7 @@ pub(crate) struct AuditParams {
     limit: Option<String>,
 }
 
-/// Lists what this node has done and refused, newest first. The request is never forwarded.
+/// Lists the audit entries of requests that this node ran or refused, newest first. Never forwarded.
 pub(crate) async fn list(
     gateway: Shared,
     asked: Result<Query<AuditParams>, QueryRejection>,

@@ -22,7 +22,7 @@ use crate::api::{D1Gateway, Shared};
 /// The name under which the catalogue can be verified.
 const CATALOGUE: &str = "catalogue";
 /// How long to retry while a replica replaces its copy of a moved database, which briefly looks like corruption.
-const NEW_COPY_WAIT: Duration = Duration::from_secs(2);
+const NEW_COPY_TIMEOUT: Duration = Duration::from_secs(2);
 const NEW_COPY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Verifies this node's copy of a database. A node without a copy forwards the request to the leader.
@@ -61,9 +61,9 @@ async fn verify_here(
     options: RequestOptions,
 ) -> Result<Response, Failure> {
     let may_move = gateway.health.is_replica() && gateway.directory.has_cells();
-    let wait = Deadline::after(NEW_COPY_WAIT.min(options.remaining()? / 2));
+    let wait = Deadline::after(NEW_COPY_TIMEOUT.min(options.remaining()? / 2));
     loop {
-        match verify_copy(caller, caller.resolved(name, &options)?, &options).await {
+        match verify_copy(caller, caller.require_id(name, &options)?, &options).await {
             Ok(answer) => return Ok(answer),
             // A replica has dropped the copy meanwhile.
             Err(_) if gateway.names.resolve(name).is_none() => {
@@ -101,7 +101,7 @@ pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) 
         let options = RequestOptions::read(&head.headers)?;
         let name = &name;
         let report = |options| async move {
-            let replicas = Operation::Replicas(caller.resolved(name, &options)?);
+            let replicas = Operation::Replicas(caller.require_id(name, &options)?);
             let replicas = caller.ask::<DatabaseReplicas>(replicas, &options);
             Ok(envelope::success(
                 &options.within_deadline(replicas).await?,

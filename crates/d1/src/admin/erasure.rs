@@ -73,7 +73,7 @@ pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> 
 }
 
 /// Removes this node's leftover data of erased databases, and reports what remains. The request is never forwarded.
-pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
+pub(crate) async fn remove_remains(gateway: Shared, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let caller = &gateway.caller(Route::Delete, &head);
     let work = async {
@@ -94,7 +94,7 @@ pub(crate) async fn remains(gateway: Shared, request: Request) -> Response {
     gateway.answer(caller, &head, work).await
 }
 
-/// Removes the uploads and the finished exports of erased databases. At other nodes they would last until their links expire.
+/// Removes this node's uploads and finished exports of erased databases, without waiting for their links to expire.
 fn remove_files(gateway: &D1Gateway, erasure: &Erasure) {
     let links = &mut gateway.transfers.state.lock().links;
     erasure

@@ -29,7 +29,8 @@ pub(crate) async fn suggest(gateway: Shared, path: NamePath, request: Request) -
         let route = gateway.route(caller, Some(&name));
         let (name, sql) = (&name, &sql);
         let suggest = |options| async move {
-            let suggest = Operation::SuggestIndexes(caller.resolved(name, &options)?, sql.clone());
+            let suggest =
+                Operation::SuggestIndexes(caller.require_id(name, &options)?, sql.clone());
             let advice: IndexAdvice = caller.ask(suggest, &options).await?;
             Ok(envelope::success(&advice, None))
         };

@@ -57,7 +57,7 @@ pub(crate) async fn measure(gateway: Shared, request: Request) -> Response {
     gateway.answer(caller, &head, work).await
 }
 
-/// Measures all databases. It leaves out the internal ones, and those that have left the node meanwhile.
+/// Measures the load of each database for `time`. Omits internal databases, and any that left the node meanwhile.
 async fn report(gateway: &D1Gateway, time: Duration) -> Result<LoadReport, Failure> {
     let budget = &gateway.environment.budget;
     let pool = &budget.load_measurements;

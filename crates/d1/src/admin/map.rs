@@ -1,8 +1,8 @@
-//! Joins the maps of all cells into the map of the cluster.
+//! Builds the cluster map, which lists all nodes, by merging the node list of each cell (Raft group).
 //!
-//! Any node can join them, so the map does not depend on the home cell. A node fetches another cell's map from its leader on demand,
-//! one fetch at a time, and at most once a second. The fetch outlives the client's request, which waits for it only briefly, and not
-//! at all if the last fetch has just failed.
+//! Any node can do this, even while the home cell is down. It fetches each other cell's list from that cell's leader in a background
+//! task, and caches it for a second. A client's request waits briefly for the fetch, and otherwise uses the cached list. It does not
+//! wait for a cell whose last fetch failed recently.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -20,11 +20,11 @@ use tokio::time::Instant;
 /// How long a cell's map is cached.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a cell may take to answer, with a new connection and a search for its leader.
-const ANSWER_WAIT: Duration = Duration::from_secs(3);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request waits for the other cells. The Rust client's timeout for the leader is 750 ms.
-const REQUEST_WAIT: Duration = Duration::from_millis(400);
+const MERGE_TIMEOUT: Duration = Duration::from_millis(400);
 /// A cell that has not responded for this long counts as unreachable, even while a fetch is in flight.
-const AWAY_AFTER: Duration = Duration::from_secs(5);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// The Rust client keeps only this many nodes of a map.
 const CLIENT_NODES_MAX: usize = 64;
 
@@ -49,7 +49,7 @@ impl CachedMap {
 
     /// Whether a request need not wait: no fetch is in flight, or the last one failed recently.
     fn is_settled(&self) -> bool {
-        !self.is_fetching || (self.has_failed && !self.is_older_than(AWAY_AFTER))
+        !self.is_fetching || (self.has_failed && !self.is_older_than(UNREACHABLE_AFTER))
     }
 }
 
@@ -65,7 +65,7 @@ impl CellMaps {
     where
         F: Future<Output = Result<ClusterMap, Failure>> + Send + 'static,
     {
-        let wait = Deadline::after(REQUEST_WAIT.min(time_left / 2));
+        let wait = Deadline::after(MERGE_TIMEOUT.min(time_left / 2));
         let mut parts = Vec::new();
         for cell in cells.living() {
             parts.push((
@@ -80,7 +80,7 @@ impl CellMaps {
                 Some(mut part) => {
                     let _ = wait.timeout(part.wait_for(CachedMap::is_settled)).await;
                     let part = part.borrow().clone();
-                    let away = part.has_failed || part.is_older_than(AWAY_AFTER);
+                    let away = part.has_failed || part.is_older_than(UNREACHABLE_AFTER);
                     commits += part.map.as_ref().map_or(0, |map| map.commits);
                     (part.map.map(|map| map.nodes).unwrap_or_default(), away)
                 }
@@ -113,8 +113,8 @@ impl CellMaps {
             part.is_older_than(FRESH_FOR) && !std::mem::replace(&mut part.is_fetching, true)
         };
         if part.send_if_modified(begin) {
-            let fetch = ask(cell, Deadline::after(ANSWER_WAIT));
-            // The task ends within `ANSWER_WAIT`.
+            let fetch = ask(cell, Deadline::after(FETCH_TIMEOUT));
+            // The task ends within `FETCH_TIMEOUT`.
             tokio::spawn(async move {
                 let answer = fetch.await;
                 part.send_modify(|part| {
@@ -131,8 +131,8 @@ impl CellMaps {
     }
 }
 
-/// Marks nodes with their cell. An unreachable cell keeps its nodes, because clients avoid a node that leaves the map, and these may
-/// still serve other cells' databases.
+/// Tags each node with its cell. The nodes of an unreachable cell (`away`) stay listed: clients stop using an unlisted node, although
+/// it may still serve other cells' databases.
 fn nodes_of(cell: &CellEntry, mut nodes: Vec<ClusterNode>, away: bool) -> Vec<ClusterNode> {
     if away {
         nodes.extend(cell.voters.iter().map(offline_node));
@@ -303,7 +303,7 @@ mod tests {
         );
         assert_eq!(join(&maps, 2).await, (map, 0));
 
-        sleep(AWAY_AFTER).await;
+        sleep(UNREACHABLE_AFTER).await;
         let (map, asked) = join(&maps, 1).await;
         assert_eq!(
             (away(&map), asked, map.commits),

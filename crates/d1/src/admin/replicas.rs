@@ -1,4 +1,4 @@
-//! Lists the replicas that have ever connected, or removes one from the list. Both need the right to administer all databases.
+//! Lists the replicas that have ever connected, or removes one from the list. Both need permission to administer all databases.
 
 use axum::extract::Request;
 use axum::response::Response;

@@ -1,4 +1,4 @@
-//! Lists and revokes signed tokens. Both need the right to administer all databases.
+//! Lists and revokes signed tokens. Both need permission to administer all databases.
 
 use axum::extract::Request;
 use axum::response::Response;

@@ -16,7 +16,7 @@ use tidemark_protocol::placement::CellId;
 use super::map::put_neighbours_first;
 use crate::api::Shared;
 
-/// Released clients spell out every field of [`NodeStatus`], so new fields must go in this wrapper.
+/// Adds fields to [`NodeStatus`]. Adding them there would break client code that lists all of its fields.
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
@@ -64,7 +64,7 @@ pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
     let caller = &gateway.caller(Route::Status, &head);
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
-        // Whatever keeps the leader from answering, this node can still describe itself.
+        // Try the leader first. If that fails for any reason, build the map from this node's own state.
         if !options.forwarded
             && let Ok(Some(response)) = gateway
                 .route(caller, None)

@@ -47,12 +47,12 @@ impl Call<'_> {
     pub(super) async fn create(&self) -> Result<Value, Failure> {
         let new: NewDatabase = self.read()?;
         check_group(new.group.as_deref().unwrap_or_default())?;
-        refuse_others(&new.others)?;
+        refuse_unsupported(&new.others)?;
         let size_limit = size_limit(&new.size_limit)?;
         let location = new.location.filter(|it| !it.is_empty());
         let mut body = json!({ "name": new.name, "primary_location_hint": location, "size_limit": size_limit });
         let Some(seed) = new.seed else {
-            return self.created(&list_path(), &body).await;
+            return self.send_create(&list_path(), &body).await;
         };
         if seed.r#type != "database" {
             let advice = "create the database, and then use `tidemark import`";
@@ -66,7 +66,7 @@ impl Call<'_> {
             .ok_or_else(|| invalid_property("seed.name", "Required"))?;
         let Some(timestamp) = seed.timestamp else {
             body["template"] = source.into();
-            return self.created("/tidemark/v1/databases", &body).await;
+            return self.send_create("/tidemark/v1/databases", &body).await;
         };
         if size_limit.is_some() {
             let advice = "the copy gets the limit of its seed, which you can change afterwards";
@@ -89,15 +89,15 @@ impl Call<'_> {
             ));
         }
         let body = json!({ "name": new.name, "timestamp": timestamp });
-        self.created(&format!("{}/branch", path(&source)?), &body)
+        self.send_create(&format!("{}/branch", path(&source)?), &body)
             .await
     }
 
-    async fn created(&self, path: &str, body: &Value) -> Result<Value, Failure> {
+    async fn send_create(&self, path: &str, body: &Value) -> Result<Value, Failure> {
         // The response needs the client's host, so validate it before creating anything.
         LinkBase::from_headers(&self.head.headers)?;
         let created = self.send(Method::POST, path, body).await?;
-        Ok(json!({ "database": self.described(&created)?, "username": GROUP }))
+        Ok(json!({ "database": self.describe(&created)?, "username": GROUP }))
     }
 
     pub(super) async fn list(&self) -> Result<Value, Failure> {
@@ -131,7 +131,7 @@ impl Call<'_> {
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Value, Failure> {
-        Ok(json!({ "database": self.described(&self.find(name).await?)? }))
+        Ok(json!({ "database": self.describe(&self.find(name).await?)? }))
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<Value, Failure> {
@@ -151,7 +151,7 @@ impl Call<'_> {
         }))
     }
 
-    /// Answers from the collected usage, by whole days. The default is the present month.
+    /// Sums a database's usage over whole days, from `USAGE_DATABASE`. The period defaults to the current month.
     pub(super) async fn usage(&self, name: &str) -> Result<Value, Failure> {
         let (database, now_ms) = (
             self.find(name).await?,
@@ -206,7 +206,7 @@ impl Call<'_> {
         };
         let (blocks_reads, blocks_writes) = (flag("block_reads")?, flag("block_writes")?);
         let limit = asked.remove("size_limit").filter(|it| !it.is_null());
-        refuse_others(&asked)?;
+        refuse_unsupported(&asked)?;
         let mut edit = json!({});
         if let Some(limit) = limit {
             edit["size_limit"] = json!(size_limit(&limit)?);
@@ -232,7 +232,7 @@ impl Call<'_> {
             .get("size_limit")
             .is_some_and(|it| *it != json!(edited.size_limit));
         if lacks_limit || (access.is_some() && now != access && now != unless) {
-            return Err(too_old());
+            return Err(old_leader_error());
         }
         Ok(configuration(&edited))
     }
@@ -241,7 +241,7 @@ impl Call<'_> {
         let edit = json!({ "rotate_tokens": true });
         let edited: Database = self.send(Method::PATCH, &path(name)?, &edit).await?;
         match edited.restrictions.token_generation {
-            0 => Err(too_old()),
+            0 => Err(old_leader_error()),
             _ => Ok(json!({})),
         }
     }
@@ -283,17 +283,17 @@ impl Call<'_> {
         }))
     }
 
-    fn described(&self, database: &Database) -> Result<Value, Failure> {
-        let mut described = self.summary(
+    fn describe(&self, database: &Database) -> Result<Value, Failure> {
+        let mut describe = self.summary(
             database.uuid,
             &database.name,
             Some(&database.running_in_region),
         )?;
         let configuration = configuration(database);
         for property in ["block_reads", "block_writes"] {
-            described[property] = configuration[property].clone();
+            describe[property] = configuration[property].clone();
         }
-        Ok(described)
+        Ok(describe)
     }
 }
 
@@ -310,7 +310,7 @@ fn only_reads_blocked() -> Failure {
     unsupported("block_reads without block_writes", "block both, or neither")
 }
 
-fn too_old() -> Failure {
+fn old_leader_error() -> Failure {
     Failure::bad_request(
         "the database's leader runs a version before 0.3.0, and has ignored the change: upgrade it",
     )
@@ -328,7 +328,7 @@ fn configuration(database: &Database) -> Value {
 }
 
 /// Refuses unsupported properties that are set. Clients also send unused ones, as null, false or empty.
-pub(super) fn refuse_others(properties: &Map<String, Value>) -> Result<(), Failure> {
+pub(super) fn refuse_unsupported(properties: &Map<String, Value>) -> Result<(), Failure> {
     let is_unused =
         |value: &Value| value.is_null() || *value == json!(false) || *value == json!("");
     // Turso's CLI sends `image: "latest"` by default.

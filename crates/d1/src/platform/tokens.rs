@@ -1,7 +1,7 @@
-//! Mints tokens, with the key of `--token-signing-key`. A node without that key forwards to the home cell's leader.
+//! Mints tokens, signed with `--token-signing-key`. A node without that key forwards to the home cell's leader.
 //!
-//! Minting needs the right `administer`, and a minted token never has that. So a token cannot outlive its revocation by minting
-//! another. A minted token never has more rights or a later expiry than the token that requested it.
+//! A minted token never has more permissions or a later expiry than the requesting token. It also never has the `administer`
+//! permission, which minting requires, so its holder cannot evade a revocation by minting a replacement.
 
 use axum::response::Response;
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::{CellId, Failure, Right};
 use tidemark_router::forwarder::Effect;
 
-use super::databases::refuse_others;
+use super::databases::refuse_unsupported;
 use super::{Call, refuse, success, unsupported};
 
 /// The body of a request for a token.
@@ -50,8 +50,8 @@ impl Call<'_> {
 
     async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
         let asked: TokenRequest = self.read()?;
-        // Refuse unknown options: ignoring a restriction would give the token more rights than requested.
-        refuse_others(&asked.others)?;
+        // Refuse unknown options: ignoring a restriction would give the token more permissions than requested.
+        refuse_unsupported(&asked.others)?;
         let mut parameters =
             form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
         if let Some((name, _)) =

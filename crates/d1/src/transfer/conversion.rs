@@ -56,7 +56,7 @@ pub(super) async fn to_sql(
     }
     let table = table_for(Path::new(&source.name), source.table.as_deref());
     let columns = match columns(caller, database, table).await {
-        // A broken view has the target table's name. That only affects an import of rows, which fails on the name later.
+        // The target name may belong to a broken view. Ignore the error: an import that needs the table fails later.
         Err(failure) if failure.kind == FailureKind::Sql => Vec::new(),
         columns => columns?,
     };
@@ -65,7 +65,7 @@ pub(super) async fn to_sql(
     converter.convert(spool, file, conversion, within).await
 }
 
-/// Describes a file of SQL that cannot run as it is: it is compressed, or its lines end in CR alone.
+/// Returns a `SourceFile` for an SQL upload that needs conversion, because it is compressed or has CR line endings.
 pub(super) async fn implied_source(gateway: &D1Gateway, file: &SpoolFile) -> Option<SourceFile> {
     gateway.transfers.spool().ok()?.config.converter.as_ref()?;
     let head = head(file).await.ok()?;

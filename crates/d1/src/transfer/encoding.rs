@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Returns the file in UTF-8, perhaps with a byte-order mark: either the file itself, or a converted one. Whether it is valid text is
 /// only checked when it runs.
-pub(super) fn in_utf_8(
+pub(super) fn ensure_utf_8(
     file: Arc<SpoolFile>,
     spool: &Arc<Spool>,
 ) -> Result<(Arc<SpoolFile>, DiskFile), Failure> {

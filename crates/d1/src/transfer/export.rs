@@ -34,7 +34,7 @@ use tracing::{info, warn};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_export;
-use super::{RUN_MAX, moved, spawn_job};
+use super::{JOB_TIMEOUT, moved, spawn_job};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 use crate::transfer_state::jobs::{Busy, JobId, JobStatus};
@@ -46,7 +46,7 @@ const UNPOLLED_MAX: Duration = Duration::from_secs(15);
 /// The number of tables that a request may name, each in up to [`TABLE_BYTES_MAX`].
 const TABLES_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 1024;
-/// The largest request body: enough for the table names with every byte escaped. Parsed, a list of short names takes twenty times its size.
+/// The largest request body: enough for all table names, fully escaped. Parsing can take 20 times as much memory.
 const BODY_BYTES_MAX: usize = 8 * TABLES_MAX * TABLE_BYTES_MAX;
 /// The job reports progress each time the file has grown by this much.
 const PART_BYTES: u64 = 8 << 20;
@@ -272,7 +272,9 @@ async fn run(
         let message = "Converting...";
         transfers.state.lock().exports.add_message(job, message);
         let (converter, spool) = (&transfers.converter, transfers.spool()?);
-        let (file, converted) = converter.convert(spool, sql, conversion, RUN_MAX).await?;
+        let (file, converted) = converter
+            .convert(spool, sql, conversion, JOB_TIMEOUT)
+            .await?;
         for note in &converted.notes {
             transfers.state.lock().exports.add_message(job, note);
         }
@@ -294,7 +296,7 @@ async fn run(
                 title,
                 expires,
             };
-            transfers.state.lock().links.offer(secret, download);
+            transfers.state.lock().links.add_download(secret, download);
             transfers.expire_later(expires);
             // Ignore a failure to free spool space: it only affects later files.
             let _ = transfers.make_room();
@@ -306,7 +308,7 @@ async fn run(
         }
         Err(failure) => {
             warn!(%database, kind = failure.kind.name(), %failure, "export failed");
-            Err(gateway.explain_move(database, failure).message)
+            Err(gateway.explain_if_moved(database, failure).message)
         }
     };
     transfers.state.lock().exports.end(job, end, now);
@@ -397,7 +399,7 @@ async fn write(
         ),
         None => (
             Operation::Export(database, content.options, output),
-            RUN_MAX,
+            JOB_TIMEOUT,
         ),
     };
     let exported = caller

@@ -1,14 +1,13 @@
-//! `import`: runs a file of SQL as one transaction.
+//! `import`: runs a file of SQL as one transaction, in a background job. The client sends three actions:
 //!
-//! 1. `init` with the md5 of a file returns an upload link. If the file is here already, it acts as `ingest`.
-//! 2. `ingest` begins to run the file, unless it is running already, and answers as a poll does.
-//! 3. `poll` waits at most `POLL_WAIT` for the job to end, and returns the messages since the last poll. A client can
-//!    fetch the result again for 30 s by the job's bookmark, since an answer may be lost. D1 returns it only once.
+//! 1. `init` gives the file's md5, and returns an upload link. If the file is already uploaded, it acts as `ingest`.
+//! 2. `ingest` starts the job, and returns its status.
+//! 3. `poll` waits up to `POLL_WAIT` for the job to end, and returns its new progress messages and any result.
 //!
-//! A repeated `ingest` joins the running job of its file or gets its result, unless the file was uploaded again. An
-//! `init` joins a running job, or gets a success that no client has fetched yet. Otherwise it begins anew.
+//! A retried `init` or `ingest` attaches to the file's running job. If that job has ended and the file was not uploaded again,
+//! `ingest` returns its result. `init` does so only for a success that no client has fetched, and otherwise starts over.
 //!
-//! D1 cancels an import that no client polls. Here it continues, and its result is dropped after a while.
+//! Unlike in D1, an import continues without polls, and its result can be fetched again for 30 s in case a response is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +36,7 @@ use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_to_leader;
-use super::{RUN_MAX, encoding, file_name, moved, spawn_job, truncation};
+use super::{JOB_TIMEOUT, encoding, file_name, moved, spawn_job, truncation};
 use crate::api::{D1Gateway, Shared};
 use crate::database_call::DatabaseCall;
 use crate::transfer_state::jobs::{JobId, Stage};
@@ -148,7 +147,7 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                 state.imports.named(database, &at, Instant::now())
             }
             Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
-                return Ok(missing(&filename, ""));
+                return Ok(missing_file(&filename, ""));
             }
             Action::Init(etag) | Action::Ingest { etag, .. } => {
                 let phase = if matches!(action, Action::Init(_)) {
@@ -165,7 +164,10 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
                     }
                     StartOutcome::NoFile => {
                         let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
-                        return Ok(missing(&file_name(database, etag), advice.unwrap_or("")));
+                        return Ok(missing_file(
+                            &file_name(database, etag),
+                            advice.unwrap_or(""),
+                        ));
                     }
                 }
             }
@@ -205,7 +207,11 @@ fn offer_upload(
         etag,
         expires: now + transfers.spool()?.config.age_max,
     };
-    transfers.state.lock().links.announce(secret, slot, now);
+    transfers
+        .state
+        .lock()
+        .links
+        .add_upload_link(secret, slot, now);
     let offer = UploadOffer {
         success: true,
         kind: Kind::Import,
@@ -216,7 +222,7 @@ fn offer_upload(
     Ok(envelope::success(&offer, None))
 }
 
-/// Begins to run a file, unless the request concerns a job that is running or has ended.
+/// Starts a job that imports the uploaded file, or returns the existing job if this request is a retry.
 fn begin(
     gateway: &Arc<D1Gateway>,
     call: &DatabaseCall<'_>,
@@ -232,7 +238,7 @@ fn begin(
     let is_here = state.links.upload(database, etag, now).is_some();
     match state.imports.find_by_key(database, &etag, now) {
         Some((job, Stage::Running)) => return Ok(StartOutcome::Job(job)),
-        // Reuse a finished job only if there is no upload. An upload is either newer than the job or kept for a retry.
+        // Return the finished job, unless an upload is present: that file is new or awaits a retry, so it must run.
         Some((job, stage)) if !is_here && (phase == Phase::Ingest || stage == Stage::Done) => {
             return Ok(StartOutcome::Job(job));
         }
@@ -273,11 +279,11 @@ async fn run(
     job: JobId,
 ) {
     let (file, request) = (upload.file, upload.request);
-    // A retry must run while the first attempt's request id is still stored, however long it waits for the writer.
-    let until = upload.begun.map_or(RUN_MAX, |begun| {
+    // Cap a retry's deadline. Once the first attempt's request id has expired, the retry could import the file twice.
+    let until = upload.begun.map_or(JOB_TIMEOUT, |begun| {
         (begun + DEDUP_TIME_MIN).saturating_duration_since(Instant::now())
     });
-    let deadline = RUN_MAX.min(until);
+    let deadline = JOB_TIMEOUT.min(until);
     let bytes = file.bytes();
     info!(%database, bytes, %request, "import begins");
     let source = match source {
@@ -311,7 +317,7 @@ async fn run(
     };
     match &outcome {
         Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
-        // Do not log SQLite's message: it quotes the statement's values, which would survive an erasure in the log.
+        // Do not log SQLite's message: it quotes user data, which would stay in the log file after the database is erased.
         Err(failure) if failure.kind == tidemark_protocol::FailureKind::Sql => {
             warn!(%database, %request, kind = failure.kind.name(), "import failed")
         }
@@ -335,7 +341,7 @@ async fn run(
         };
         state.imports.add_message(job, message);
     }
-    let end = outcome.map_err(|failure| gateway.explain_move(database, failure).message);
+    let end = outcome.map_err(|failure| gateway.explain_if_moved(database, failure).message);
     state.imports.end(job, end, Instant::now());
     drop(state);
     gateway.transfers.notify_end();
@@ -380,7 +386,7 @@ async fn execute(
 ) -> Result<Imported, Failure> {
     let spool = Arc::clone(gateway.transfers.spool()?);
     let read = spawn_blocking(move || {
-        let (spooled, file) = encoding::in_utf_8(file, &spool)?;
+        let (spooled, file) = encoding::ensure_utf_8(file, &spool)?;
         let warning = truncation::check(&file, spooled.bytes())?;
         Ok::<_, Failure>((spooled, file, warning))
     });
@@ -394,7 +400,7 @@ async fn execute(
         .await?;
     // Until here the file counts against the spool's limits.
     drop(spooled);
-    imported(&answer)
+    parse_result(&answer)
 }
 
 /// The one element of a script's answer.
@@ -404,7 +410,7 @@ struct Element {
     meta: Box<RawValue>,
 }
 
-fn imported(answer: &Answer) -> Result<Imported, Failure> {
+fn parse_result(answer: &Answer) -> Result<Imported, Failure> {
     let final_bookmark = answer.bookmark.to_string();
     if answer.repeated && &answer.results[..] == NO_RESULT {
         let meta = RawValue::from_string(EMPTY_META.to_owned());
@@ -428,7 +434,7 @@ fn imported(answer: &Answer) -> Result<Imported, Failure> {
     })
 }
 
-fn missing(filename: &str, advice: &str) -> Response {
+fn missing_file(filename: &str, advice: &str) -> Response {
     let shown: String = filename.chars().take(NAME_SHOWN_MAX).collect();
     let error = format!("Input file {shown} missing or invalid{advice}");
     report::refusal(Kind::Import, &error)

@@ -1,8 +1,7 @@
-//! Builds links that lead back to the host that the client used.
+//! Builds upload and download URLs on the host that the client used, since it may be unable to reach the leader.
 //!
-//! The client may not be able to reach the leader, but it has just reached that host. A proxy or a forwarding node
-//! reports it in `x-forwarded-host`, `x-forwarded-proto` and `x-forwarded-prefix`. The gateway trusts these headers only
-//! for this purpose: a client that forges them gets a bad link and nothing else.
+//! A proxy or a forwarding node passes the original address in `x-forwarded-host`, `x-forwarded-proto` and `x-forwarded-prefix`.
+//! These headers only affect the URLs, so a client that forges them just gets a broken link.
 
 use axum::http::header::HOST;
 use axum::http::uri::Authority;

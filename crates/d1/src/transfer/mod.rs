@@ -1,28 +1,22 @@
-//! D1's import and export: a database goes in or out as a file of SQL, and the client polls.
+//! D1's import and export: background jobs that load or dump a database as a file of SQL, while the client polls.
 //!
-//! 1. `import` with `init` names a file by its md5 and returns a link. [`mod@upload`] receives the file there, into the
-//!    spool. `ingest` runs it as one transaction, and `poll` reports progress ([`mod@import`]).
-//! 2. `export` writes the database into the spool and reports progress ([`mod@export`]). In the end it returns a link,
-//!    at which [`mod@download`] serves the file.
-//! 3. A link leads back to the host that the client used, whichever node that is. A node that does not know the link's
-//!    secret forwards to the leader of the cell that the link names.
+//! The files are kept in the *spool*, a directory of temporary files. Clients transfer them through *links*, URLs with a secret.
 //!
-//! The leader keeps all of this in its memory and its spool, so a restart or a change of leader loses it. That is safe,
-//! because an import is one transaction.
+//! - Import: the client gets a link, sends the file to it ([`mod@upload`]), and has it run as one transaction ([`mod@import`]).
+//!   Unlike D1, the node then deletes the file.
+//! - Export: the job writes the file ([`mod@export`]), and returns a link that serves it ([`mod@download`]).
 //!
-//! An upload serves one import, which runs under one request id. That is the client's `tidemark-request-id` if the
-//! request that begins the import has one, or else an id that the upload got on arrival. So:
+//! A node that does not recognize a link forwards the request to the leader of the cell that issued it. Jobs, links and files are not
+//! replicated, so a restart or a change of leader loses them. An import is atomic, so this never leaves partial data.
 //!
-//! - A client that lost an answer and asks the same leader again finds its import done or running. It can fetch the
-//!   result again for a while, and can retry a file of unknown outcome for
-//!   [`RETRIED_MAX`](crate::transfer_state::RETRIED_MAX).
-//! - After a change of leader, the upload and its request id are gone. A file that is uploaded again counts once only
-//!   under the client's own id. Without one, a client that lost the answer must check whether the import took effect.
-//!   So must a client that sends `init` again after it has received a result.
+//! Retries of an import are deduplicated by request id: the client's `tidemark-request-id`, or else an id generated for the upload.
 //!
-//! The node deletes the file after its import. D1 keeps it, and runs it again if a client repeats the request.
+//! - At the same leader, a retry finds the running job or its result. An import with an unknown outcome can be retried for
+//!   [`RETRY_WINDOW`](crate::transfer_state::RETRY_WINDOW).
+//! - After a change of leader, or a new `init` after the result was fetched, the file is uploaded again and gets a new generated id.
+//!   A client that sends no id of its own must therefore first check whether the import took effect.
 //!
-//! Reads and other writes continue meanwhile. [`crate::transfer_state`] bounds the files, jobs and links.
+//! Reads and other writes continue during a job. [`crate::transfer_state`] limits the files, jobs and links.
 
 mod conversion;
 pub(crate) mod download;
@@ -54,9 +48,9 @@ pub(crate) fn fuzz(body: &[u8]) {
 }
 
 /// The longest time that an import or an export may take.
-const RUN_MAX: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 /// The error of a job whose task ended without a result.
-const BROKEN: &str = "the node failed during the work; whether it took effect is unknown";
+const ABORTED_MESSAGE: &str = "the node failed during the work; whether it took effect is unknown";
 
 /// Runs `work` as a detached task. Any failure in it, even a panic of the node, ends the job.
 fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
@@ -67,7 +61,7 @@ fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
 ) {
     let transfers = Arc::clone(transfers);
     let ended = OnDrop(move || {
-        let end = Err(BROKEN.to_owned());
+        let end = Err(ABORTED_MESSAGE.to_owned());
         jobs(&mut transfers.state.lock()).end(job, end, Instant::now());
         transfers.notify_end();
     });

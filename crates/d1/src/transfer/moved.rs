@@ -1,7 +1,7 @@
-//! Polls the job of an import or an export in a cluster of several cells.
+//! Finds the import or export job that a client polls, even if the database has moved to another cell.
 //!
-//! A job stays at the node that began it. A move waits for a running import, so the poll for its result often comes just after the
-//! database has moved. If the new cell does not have the job, it queries the leaders of the other cells.
+//! Jobs do not move with their database, so the poll may reach a cell that lacks the job. That cell then polls the leaders of all
+//! other cells. This is common, because a move waits for a running import and proceeds as soon as it ends.
 
 use std::time::Duration;
 

@@ -70,7 +70,7 @@ pub(super) fn status<R: Serialize>(kind: Kind, job: Option<JobStatus<R>>) -> Res
 
 /// The answer if there is no such job, or it cannot begin.
 #[derive(Serialize)]
-struct Refused {
+struct JobRefusal {
     success: bool,
     #[serde(rename = "type")]
     kind: Kind,
@@ -78,7 +78,7 @@ struct Refused {
 }
 
 pub(super) fn refusal(kind: Kind, error: &str) -> Response {
-    let refused = Refused {
+    let refused = JobRefusal {
         success: false,
         kind,
         error: error.to_owned(),

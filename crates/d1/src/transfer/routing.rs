@@ -1,7 +1,7 @@
-//! Finds the node that answers a request about an import or an export.
+//! Routes import and export requests to the database's leader.
 //!
-//! That is the node with the database's newest state. A trivial read at the leader finds it, and returns that state's
-//! bookmark. Only an export can ask for an older state: see [`route_export`].
+//! Routing runs a trivial read, which also yields the bookmark of the newest state. An export that accepts stale data can run locally
+//! instead: see [`route_export`].
 
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};

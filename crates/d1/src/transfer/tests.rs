@@ -15,7 +15,7 @@ use super::OnDrop;
 use super::link_base::{LinkBase, Purpose};
 use crate::transfer_state::jobs::{Busy, Jobs, REFETCH_TTL, RESULT_TTL, Stage};
 use crate::transfer_state::links::{Download, Links, Upload, UploadLink};
-use crate::transfer_state::{Etag, RETRIED_MAX, Secret};
+use crate::transfer_state::{Etag, RETRY_WINDOW, Secret};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -190,7 +190,7 @@ fn links_and_files_last_until_their_time() {
     let now = Instant::now();
     let (end, secret) = (now + SECOND, Secret([1; 16]));
     let mut links = Links::default();
-    links.announce(secret, slot(1, end), now);
+    links.add_upload_link(secret, slot(1, end), now);
     let upload = Upload {
         file: "up",
         request: request(1),
@@ -204,7 +204,7 @@ fn links_and_files_last_until_their_time() {
         name: "x.sql".to_owned(),
         expires: end,
     };
-    links.offer(secret, download.clone());
+    links.add_download(secret, download.clone());
     assert_eq!(links.slot(secret, now), Some(slot(1, end)));
     let etag = Etag([1; 16]);
     assert_eq!(links.upload(database(0), etag, now), Some(upload));
@@ -240,7 +240,7 @@ fn second_upload_of_a_file_leaves_the_first_with_its_request() {
 #[test]
 fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten() {
     let now = Instant::now();
-    let slot = slot(1, now + 10 * RETRIED_MAX);
+    let slot = slot(1, now + 10 * RETRY_WINDOW);
     let mut links = Links::default();
     let upload = Upload {
         file: "up",
@@ -250,12 +250,16 @@ fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten()
     };
     assert!(links.put(slot, upload));
     let (of, etag) = (slot.database, slot.etag);
-    for (named, after) in [(Some(request(2)), SECOND), (Some(request(3)), RETRIED_MAX)] {
+    for (named, after) in [(Some(request(2)), SECOND), (Some(request(3)), RETRY_WINDOW)] {
         let begun = links.begin(of, etag, named, now + after).unwrap();
         assert_eq!(begun.request, request(2));
         assert_eq!(begun.begun, Some(now + SECOND));
     }
-    assert!(links.upload(of, etag, now + RETRIED_MAX + SECOND).is_none());
+    assert!(
+        links
+            .upload(of, etag, now + RETRY_WINDOW + SECOND)
+            .is_none()
+    );
 }
 
 #[test]
@@ -269,7 +273,7 @@ fn oldest_link_makes_room() {
     };
     for number in 0..1025 {
         let expires = now + SECOND * (u32::from(number) + 1);
-        links.announce(secret(number), slot(1, expires), now);
+        links.add_upload_link(secret(number), slot(1, expires), now);
     }
     assert_eq!(links.slot(secret(0), now), None);
     assert!(links.slot(secret(1), now).is_some());

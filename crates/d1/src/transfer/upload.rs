@@ -35,11 +35,11 @@ use crate::transfer_state::links::{Upload, UploadLink};
 use crate::transfer_state::{Etag, Secret, Transfers};
 
 /// The idle timeout of an upload.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the rest of a refused file is read and discarded.
-const DISCARD_WAIT: Duration = Duration::from_secs(10);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the body is drained if the request is refused up front. It is short, since this needs no valid link.
-const REFUSED_WAIT: Duration = Duration::from_secs(2);
+const EARLY_DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that are written and hashed at a time.
 const BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of body chunks in one batch, however small they are.
@@ -57,7 +57,7 @@ pub(crate) async fn upload(gateway: Shared, secret: NamePath, request: Request) 
             refused => {
                 // Drain the body, unless the client is waiting for `100 Continue` and has not sent it.
                 if !head.headers.contains_key(EXPECT) {
-                    let _ = timeout(REFUSED_WAIT, discard(body.into_data_stream())).await;
+                    let _ = timeout(EARLY_DISCARD_TIMEOUT, discard(body.into_data_stream())).await;
                 }
                 refused.map(|_| unknown_link())
             }
@@ -144,7 +144,7 @@ async fn take(
     body: Body,
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
-    let file = received(transfers, slot, head, body).await?;
+    let file = receive_file(transfers, slot, head, body).await?;
     let upload = Upload {
         file,
         request: gateway.forwarder.new_request_id(),
@@ -162,7 +162,7 @@ async fn take(
     Ok(response)
 }
 
-async fn received(
+async fn receive_file(
     transfers: &Arc<Transfers>,
     slot: UploadLink,
     head: &Parts,
@@ -177,7 +177,7 @@ async fn received(
             return Err(too_large(bytes, max));
         }
         transfers.make_room()?;
-        let mut receiving = on_disk(move || UploadWriter::begin(&spool)).await?;
+        let mut receiving = run_blocking(move || UploadWriter::begin(&spool)).await?;
         let mut batch = Vec::new();
         let mut got: u64 = 0;
         let mut waiting = 0;
@@ -190,11 +190,11 @@ async fn received(
             batch.push(piece);
             if waiting >= BATCH_BYTES || batch.len() >= BATCH_PIECES_MAX {
                 let full = std::mem::take(&mut batch);
-                receiving = on_disk(move || receiving.take(&full)).await?;
+                receiving = run_blocking(move || receiving.take(&full)).await?;
                 waiting = 0;
             }
         }
-        on_disk(move || receiving.take(&batch)?.finish(etag)).await
+        run_blocking(move || receiving.take(&batch)?.finish(etag)).await
     };
     let read = timeout_at(slot.expires, read).await.unwrap_or_else(|_| {
         let text = "the link expired before the upload was complete";
@@ -203,19 +203,19 @@ async fn received(
     let late = |failure: &Failure| failure.kind == FailureKind::Deadline;
     if read.as_ref().is_err_and(|failure| !late(failure)) {
         // Drain the body, or a client that does not read while it sends would miss the error.
-        let _ = timeout(DISCARD_WAIT, discard(body)).await;
+        let _ = timeout(DISCARD_TIMEOUT, discard(body)).await;
     }
     read
 }
 
 async fn next(body: &mut axum::body::BodyDataStream) -> Result<Option<Bytes>, Failure> {
-    match timeout(SILENCE_MAX, body.next()).await {
+    match timeout(IDLE_TIMEOUT, body.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(piece))) => Ok(Some(piece)),
         Ok(Some(Err(error))) => Err(memory_failure(&error)
             .unwrap_or_else(|| malformed(&format!("its body broke off: {error}")))),
         Err(_) => {
-            let text = format!("nothing of the file came for {SILENCE_MAX:?}");
+            let text = format!("nothing of the file came for {IDLE_TIMEOUT:?}");
             Err(Failure::new(FailureKind::Deadline, text))
         }
     }
@@ -226,8 +226,8 @@ fn too_large(got: u64, max: u64) -> Failure {
     Failure::too_large(text)
 }
 
-/// Runs blocking work off the runtime's threads.
-async fn on_disk<T: Send + 'static>(
+/// Runs `work` on a blocking thread, so that it does not stall a Tokio worker.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     spawn_blocking(work)

@@ -1,8 +1,7 @@
-//! Tracks the jobs of imports or exports: their messages and their results. A database runs at most one job at a time.
+//! Tracks import or export jobs, with their progress messages and results. A database runs at most one job at a time.
 //!
-//! A client names its job by the bookmark that it was given, which is unique among the known jobs. An answer may be lost, so a client
-//! can fetch a result again for [`REFETCH_TTL`] after the first time. A result that no client fetches is dropped after [`RESULT_TTL`]. The
-//! caller supplies the time.
+//! A client identifies its job by the bookmark at which the job began. A result is kept for up to [`RESULT_TTL`]. After the first
+//! fetch it stays for [`REFETCH_TTL`], in case the response was lost.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The upload and download links, and the files behind them. Each lasts an hour, or as long as the operator configures.
 //!
-//! The caller supplies the time. `F` is a file, which is deleted when its last holder drops it.
+//! `F` is a file, which is deleted when its last holder drops it.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -8,10 +8,10 @@ use std::collections::hash_map::Entry;
 use tidemark_protocol::{DatabaseId, RequestId};
 use tokio::time::Instant;
 
-use super::{Etag, RETRIED_MAX, Secret};
+use super::{Etag, RETRY_WINDOW, Secret};
 
 /// The maximum number of upload links. Beyond it, the oldest become invalid.
-const SLOTS_MAX: usize = 1024;
+const UPLOAD_LINKS_MAX: usize = 1024;
 
 /// The valid links and their files.
 #[derive(Debug)]
@@ -62,9 +62,9 @@ impl<F> Default for Links<F> {
 }
 
 impl<F: Clone> Links<F> {
-    pub(crate) fn announce(&mut self, secret: Secret, slot: UploadLink, now: Instant) {
+    pub(crate) fn add_upload_link(&mut self, secret: Secret, slot: UploadLink, now: Instant) {
         self.expire(now);
-        if self.slots.len() >= SLOTS_MAX {
+        if self.slots.len() >= UPLOAD_LINKS_MAX {
             let oldest = self.slots.iter().min_by_key(|(_, slot)| slot.expires);
             if let Some(oldest) = oldest.map(|(secret, _)| *secret) {
                 self.slots.remove(&oldest);
@@ -98,8 +98,8 @@ impl<F: Clone> Links<F> {
         self.uploads.get(&(database, etag)).cloned()
     }
 
-    /// Marks the start of a file's import. The first attempt uses the request id `named`, if any. The file then expires within
-    /// [`RETRIED_MAX`]: later the node may have dropped the id, and a retry would import twice.
+    /// Marks the start of a file's import. The first attempt uses the client's request id (`named`), if any. The file expires within
+    /// [`RETRY_WINDOW`] of that attempt, because a later retry might not be deduplicated.
     pub(crate) fn begin(
         &mut self,
         database: DatabaseId,
@@ -112,7 +112,7 @@ impl<F: Clone> Links<F> {
         if upload.begun.is_none() {
             upload.begun = Some(now);
             upload.request = named.unwrap_or(upload.request);
-            upload.expires = upload.expires.min(now + RETRIED_MAX);
+            upload.expires = upload.expires.min(now + RETRY_WINDOW);
         }
         Some(upload.clone())
     }
@@ -129,7 +129,7 @@ impl<F: Clone> Links<F> {
         }
     }
 
-    pub(crate) fn offer(&mut self, secret: Secret, download: Download<F>) {
+    pub(crate) fn add_download(&mut self, secret: Secret, download: Download<F>) {
         self.downloads.insert(secret, (download, None));
     }
 

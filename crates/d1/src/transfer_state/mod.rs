@@ -1,5 +1,4 @@
-//! The files, links and jobs of imports and exports. The handlers are in `transfer`; Hrana's dumps and pulls use
-//! the spool too.
+//! The state of imports and exports: temporary files, their URLs, and jobs. The HTTP handlers are in `transfer`.
 
 mod converter;
 pub(crate) mod jobs;
@@ -14,7 +13,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::transfer::spool::SpoolFile;
-use tidemark_gateway::transfer::{POLL_WAIT, TransferResources};
+use tidemark_gateway::transfer::{LONG_POLL_TIMEOUT, TransferResources};
 use tidemark_protocol::Failure;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -26,7 +25,7 @@ pub(crate) use self::secret::{Etag, Secret};
 
 /// How long after its first try an import of unknown outcome may be retried. It is well below the 15 minutes for which
 /// a node remembers request ids.
-pub(crate) const RETRIED_MAX: Duration = Duration::from_secs(600);
+pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(600);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExportFile {
@@ -78,7 +77,7 @@ impl Transfers {
         })
     }
 
-    /// Returns the status of a job once it has ended, or after [`POLL_WAIT`] or half of the request's time. Returns `None` if
+    /// Returns the status of a job once it has ended, or after [`LONG_POLL_TIMEOUT`] or half of the request's time. Returns `None` if
     /// there is no such job.
     pub(crate) async fn poll<K: PartialEq, R: Clone>(
         &self,
@@ -87,7 +86,7 @@ impl Transfers {
         options: &RequestOptions,
     ) -> Result<Option<JobStatus<R>>, Failure> {
         let Some(job) = job else { return Ok(None) };
-        let until = Instant::now() + POLL_WAIT.min(options.remaining()? / 2);
+        let until = Instant::now() + LONG_POLL_TIMEOUT.min(options.remaining()? / 2);
         let mut ended = self.ended.subscribe();
         while jobs(&mut self.state.lock()).runs(job) {
             if timeout_at(until, ended.changed()).await.is_err() {
@@ -104,12 +103,12 @@ impl Transfers {
     /// Evicts or expires idle files when the spool is filling up. Fails if there is no room for a new file.
     pub(crate) fn make_room(self: &Arc<Self>) -> Result<(), Failure> {
         /// How long idle files are still kept once the spool is full.
-        const LAST_MINUTE: Duration = Duration::from_secs(60);
+        const GRACE_PERIOD: Duration = Duration::from_secs(60);
         let spool = self.spool()?;
         let links = &mut self.state.lock().links;
         while spool.is_half_full() && links.evict_oldest_fetched() {}
         spool.check_room().map_err(|error| {
-            let latest = Instant::now() + LAST_MINUTE;
+            let latest = Instant::now() + GRACE_PERIOD;
             links.expire_by(latest);
             self.expire_later(latest);
             error.into()

@@ -1,8 +1,8 @@
 //! Finds the cell of a database.
 //!
-//! The lookup goes to the home cell. If the response is late, all other cells are queried too, and the owning cell's response ends
-//! the wait. Only the home cell, or a cell that it redirects to, can establish that a database does not exist. That result is never
-//! cached, because the database may be created a moment later.
+//! The lookup goes to the home cell, whose registry lists all databases. If the response is late, all other cells are queried too,
+//! and the owning cell's response ends the wait. Only the home cell, or a cell that it redirects to, can establish that a database
+//! does not exist. That result is never cached, because the database may be created a moment later.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -20,8 +20,8 @@ use super::{Directory, PAUSE_MAX, PAUSE_MIN, unreachable};
 use crate::cache::Names;
 use crate::messages::{Listing, NAMES_PATH, Whereabouts};
 
-/// An answer is late after a round trip around the world.
-const LATE: Duration = Duration::from_millis(300);
+/// The delay before a lookup is also sent to the other cells. It allows for a round trip around the world.
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
 /// Redirects followed without backoff. During a move, two cells redirect to each other while the target elects a leader.
 pub const HOPS_UNPAUSED: usize = 6;
 
@@ -102,7 +102,7 @@ impl Directory {
         Err(Failure::unavailable(text))
     }
 
-    /// Builds a lookup path. `cells` stops a home cell that restarted on an empty disk from reporting all databases missing.
+    /// Builds a lookup path. `cells=true` lets a home cell that lost its disk fail, rather than report "no such database".
     fn path_of(&self, name_or_id: &str) -> String {
         format!("{NAMES_PATH}/{name_or_id}?cells={}", self.has_cells())
     }
@@ -127,7 +127,7 @@ impl Directory {
         let mut others = pin!(self.ask_others(first, path, deadline));
         let mut answer = None;
         if !self.is_leaderless(first) {
-            answer = timeout(LATE, &mut asked).await.ok();
+            answer = timeout(HEDGE_DELAY, &mut asked).await.ok();
             if answer.is_none() {
                 self.mark_leaderless(first);
             }
@@ -160,24 +160,24 @@ impl Directory {
         let others = cells.living().filter(|cell| cell.id != first);
         let ask = |cell| async move { (cell, self.ask(cell, path, deadline).await) };
         let mut answers: FuturesUnordered<_> = others.map(|cell| ask(cell.id)).collect();
-        let mut pointers = BTreeMap::new();
+        let mut redirects = BTreeMap::new();
         while let Some((cell, answer)) = answers.next().await {
             match answer {
                 Ok(here @ Whereabouts::Here(_)) => return Some(here),
                 Ok(Whereabouts::Elsewhere(next)) if first == CellId::HOME => {
-                    pointers.insert(cell, next);
+                    redirects.insert(cell, next);
                 }
                 Ok(_) | Err(_) => {}
             }
         }
-        // The two cells of a move redirect to each other. Any other redirect may be stale, and end in "no such database".
-        let mutual = pointers
+        // Trust only two cells that redirect to each other, as in a move. Any other redirect may be stale.
+        let mutual = redirects
             .iter()
-            .find(|(cell, next)| pointers.get(next) == Some(cell));
+            .find(|(cell, next)| redirects.get(next) == Some(cell));
         mutual.map(|(_, next)| Whereabouts::Elsewhere(*next))
     }
 
-    /// Asks one cell. It waits for an election there, but not for the end of an outage.
+    /// Sends a lookup to one cell. Fails early if the cell has no leader for longer than an election takes.
     async fn ask(
         &self,
         cell: CellId,
@@ -187,7 +187,7 @@ impl Directory {
         let outage = async {
             loop {
                 if !self.election_wait(cell).is_zero() {
-                    sleep(LATE).await;
+                    sleep(HEDGE_DELAY).await;
                 }
                 self.probe(cell, PAUSE_MIN).await;
                 if self.election_wait(cell).is_zero() {

@@ -20,9 +20,9 @@ const ELECTION_MAX: Duration = Duration::from_secs(4);
 /// A cell's leaderless state expires after this long without a probe.
 const LEADERLESS_TTL: Duration = Duration::from_secs(10);
 /// Time for a connection with TLS and a round trip, around the world.
-const PROBE_WAIT: Duration = Duration::from_millis(1500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// While one voter is silent, the others are asked again at this interval.
-const REPEAT: Duration = Duration::from_millis(100);
+const REPROBE_DELAY: Duration = Duration::from_millis(100);
 /// How often a cell is probed while an answer is late.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -96,7 +96,7 @@ impl Directory {
         urls.extend(self.leader(cell).filter(|url| !urls.contains(url)));
         let ask = |url: String, is_first: bool| async move {
             if !is_first {
-                sleep(REPEAT).await;
+                sleep(REPROBE_DELAY).await;
             }
             (self.ask_voter(cell, &url).await, url, is_first)
         };
@@ -123,7 +123,7 @@ impl Directory {
     async fn ask_voter(&self, cell: CellId, url: &str) -> (bool, Option<String>) {
         let path = format!("{NAMES_PATH}/{}?local=true", DatabaseId::CATALOGUE);
         let request = self.client.get(url, &path).header(headers::CELL, cell.0);
-        let sent = request.exchange(PROBE_WAIT, ANSWER_BYTES_MAX);
+        let sent = request.exchange(PROBE_TIMEOUT, ANSWER_BYTES_MAX);
         sent.await.map_or((false, None), |answer| {
             (
                 answer.status().is_success(),

@@ -39,10 +39,10 @@ fn bytes(random: &mut fastrand::Rng, length_max: usize) -> Vec<u8> {
 fn it_behaves_like_a_plain_file_through_any_handles() {
     for seed in 0..60 {
         let (mut random, both) = (fastrand::Rng::with_seed(seed), TestFile::new());
-        let scale = [40, 1500, 2 * PIECE][[0, 0, 1, 1, 1, 2][random.usize(..6)]];
+        let scale = [40, 1500, 2 * CHUNK_BYTES][[0, 0, 1, 1, 1, 2][random.usize(..6)]];
         let paths = [both.stored.with_file_name("plain"), both.seen()];
         let mut handles = Vec::new();
-        for _ in 0..if scale > PIECE { 15 } else { 150 } {
+        for _ in 0..if scale > CHUNK_BYTES { 15 } else { 150 } {
             let (offset, content) = (random.usize(..2 * scale) as u64, bytes(&mut random, scale));
             let step = if handles.is_empty() {
                 0

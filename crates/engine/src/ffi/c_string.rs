@@ -2,8 +2,8 @@
 
 use std::ffi::CStr;
 
-/// `text` from byte `start` on. Unlike `CStr::from_bytes_with_nul` it does not look for the zero again, which
-/// would take quadratic time over a text of many statements.
+/// Returns `text` from byte `start` on. `CStr::from_bytes_with_nul` would scan for the NUL each time, which takes quadratic time over
+/// a script of many statements.
 pub(crate) fn tail(text: &CStr, start: usize) -> &CStr {
     let tail = &text.to_bytes_with_nul()[start..];
     assert!(!tail.is_empty(), "a tail holds the zero at least");

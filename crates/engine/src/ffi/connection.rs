@@ -30,15 +30,17 @@ use super::{function_call, like, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::read::read_queue::Cancellation;
-use crate::read::time_slices::TurnTaker;
-use crate::sql::authorizer::{Action, Guards, Policy, Refusal, StatementFacts, Verdict, judge};
+use crate::read::time_slices::TimeSlicer;
+use crate::sql::authorizer::{
+    Action, Guards, Policy, Refusal, StatementFacts, Verdict, check_action,
+};
 use crate::sql::regexp::pattern::Patterns;
 use crate::sql::{Vacuum, deletes_node};
 
 pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
 pub(crate) use self::memory_limit::{
-    FunctionMemory, NoMemory, has_much_left_over, refusal, refuse,
+    FunctionMemory, NoMemory, refusal, refuse, take_memory_growth,
 };
 pub(crate) use self::vectors::Block;
 
@@ -90,12 +92,12 @@ pub(super) struct Context {
     /// The connection, for its callbacks.
     raw: AtomicPtr<c::sqlite3>,
     /// Set while nested statements are traced for vector indexes. Holds the trace callback's result so far.
-    watched: Cell<Option<Result<(), Code>>>,
+    trace_result: Cell<Option<Result<(), Code>>>,
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
     /// See [`Connection::cancel_on`].
     cancellation: RefCell<Option<Cancellation>>,
-    turns: RefCell<Option<TurnTaker>>,
+    turns: RefCell<Option<TimeSlicer>>,
     steps_max: Cell<Option<u64>>,
     steps: Cell<u64>,
     /// Virtual machine steps between two calls of the progress handler.
@@ -103,7 +105,7 @@ pub(super) struct Context {
     stopped: Cell<Option<StopReason>>,
     hook: OnceCell<ProgressHook>,
     reporter: OnceCell<load::Reporter>,
-    /// SQLite closes its files with the last statement, so the VFS must last as long.
+    /// The connection's VFS. It is kept here because SQLite closes the files only when the last statement is finalised.
     vfs: RefCell<Option<Vfs>>,
 }
 
@@ -239,13 +241,13 @@ impl Connection {
             ))?;
         }
         self.add_counters(context)?;
-        self.check_every(PROGRESS_STEPS);
+        self.set_check_interval(PROGRESS_STEPS);
         self.limit(setup.limits);
         Ok(())
     }
 
     /// Sets after how many steps SQLite calls [`x_progress`].
-    fn check_every(&self, steps: u32) {
+    fn set_check_interval(&self, steps: u32) {
         self.context.check_every.set(steps);
         let context = Arc::as_ptr(&self.context).cast_mut().cast::<c_void>();
         let steps = steps.cast_signed();
@@ -293,7 +295,7 @@ impl Connection {
     }
 
     /// Runs a VACUUM, which attaches a database and fills it by statements that no client could send.
-    pub(crate) fn vacuuming<R>(&self, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn with_vacuum_allowed<R>(&self, work: impl FnOnce() -> R) -> R {
         let allow = |allowed: bool| {
             self.context.vacuum.set(allowed.then(Vacuum::default));
             // SAFETY: the connection is open.
@@ -415,7 +417,7 @@ impl Connection {
             PROGRESS_STEPS
         };
         if self.context.check_every.get() != steps {
-            self.check_every(steps);
+            self.set_check_interval(steps);
         }
     }
 
@@ -443,13 +445,13 @@ impl Connection {
         }
     }
 
-    /// Stops later statements once `cancellation` is due, as if the deadline had passed.
+    /// Stops later statements once `cancellation` triggers, as if the deadline had passed.
     pub(crate) fn cancel_on(&self, cancellation: Option<Cancellation>) {
         self.context.cancellation.replace(cancellation);
     }
 
     /// Makes the following statements pause periodically, so that they share the CPU with other requests.
-    pub(crate) fn take_turns(&self, turns: Option<TurnTaker>) {
+    pub(crate) fn set_time_slicer(&self, turns: Option<TimeSlicer>) {
         self.context.turns.replace(turns);
     }
 
@@ -501,7 +503,7 @@ impl Connection {
     }
 
     /// Returns the hits and misses of the page cache since the last call.
-    pub(crate) fn take_page_uses(&self) -> (u64, u64) {
+    pub(crate) fn take_cache_stats(&self) -> (u64, u64) {
         let take = |what| {
             let (mut now, mut highest) = (0, 0);
             // SAFETY: the connection is open, and both out-pointers are valid. The call fails only for an unknown option.
@@ -584,7 +586,7 @@ impl Context {
 
     fn authorize(&self, action: &Action<'_>) -> Result<Verdict, Refusal> {
         if let Some(mut vacuum) = self.vacuum.get() {
-            let verdict = vacuum.judge(action);
+            let verdict = vacuum.check_action(action);
             self.vacuum.set(Some(vacuum));
             return Ok(verdict);
         }
@@ -592,10 +594,10 @@ impl Context {
         self.guards.borrow_mut().check(action, stack_bytes)?;
         let mut facts = self.facts.borrow_mut();
         let is_pragma = facts.as_ref().is_some_and(|facts| facts.pragma);
-        let verdict = judge(action, self.policy.get(), is_pragma)?;
+        let verdict = check_action(action, self.policy.get(), is_pragma)?;
         match facts.as_mut() {
             Some(facts) => facts.note(action, verdict),
-            None if deletes_node(action) => self.watch_nested(),
+            None if deletes_node(action) => self.trace_nested(),
             None => {}
         }
         Ok(verdict)

@@ -10,7 +10,7 @@ use tidemark_protocol::Value;
 
 use super::result_code::Code;
 
-const ATTACHED: &CStr = c"tidemark";
+const CLIENT_DATA_KEY: &CStr = c"tidemark";
 const UTF8: u8 = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
 
@@ -119,7 +119,14 @@ pub(super) unsafe fn add_to(
 pub(super) unsafe fn attach<T: Any + Send>(connection: *mut c::sqlite3, attached: T) {
     let kept = Box::into_raw(Box::<AuxData>::new(Box::new(attached)));
     // SAFETY: SQLite copies the name, owns the box from here on, and passes it to `x_drop` once.
-    unsafe { c::sqlite3_set_clientdata(connection, ATTACHED.as_ptr(), kept.cast(), Some(x_drop)) };
+    unsafe {
+        c::sqlite3_set_clientdata(
+            connection,
+            CLIENT_DATA_KEY.as_ptr(),
+            kept.cast(),
+            Some(x_drop),
+        )
+    };
 }
 
 impl Call<'_> {
@@ -128,7 +135,7 @@ impl Call<'_> {
         // SAFETY: the pointer is null or comes from `attach`, and the connection outlives the call.
         let kept = unsafe {
             let connection = c::sqlite3_context_db_handle(self.context);
-            c::sqlite3_get_clientdata(connection, ATTACHED.as_ptr())
+            c::sqlite3_get_clientdata(connection, CLIENT_DATA_KEY.as_ptr())
                 .cast::<AuxData>()
                 .as_ref()
         };

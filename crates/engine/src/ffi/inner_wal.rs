@@ -9,7 +9,7 @@ use tidemark_host::DiskFile;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::result_code::Code;
-use super::write_back::{begin_write_back, filled_pieces};
+use super::write_back::{begin_write_back, completed_blocks};
 use super::write_buffer::WriteBuffer;
 use super::write_hook::{DURABLE_SYNC, OriginalFile, with_writes_diverted};
 use crate::files::wal_format::wal_bytes;
@@ -19,12 +19,12 @@ use crate::files::wal_format::wal_bytes;
 pub(super) const SYNC_NORMAL: c_int = DURABLE_SYNC << 2;
 /// The most pages per `xFrames` call. It limits the memory of the page list that SQLite needs.
 const FRAMES_AT_ONCE: usize = 16_384;
-/// How long to retry for the write lock while a reader holds it to reread the WAL header, and may be descheduled.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long to retry for the WAL write lock. A reader holds that lock briefly when it rereads the WAL header.
+const WRITE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const PAGE_SIZE_C: c_int = 4096;
 const _: () = assert!(PAGE_SIZE_C as usize == PAGE_SIZE);
 
-/// What identifies a snapshot of the WAL: its generation and the number of its last committed frame.
+/// Identifies a WAL snapshot by the salt, which changes at each WAL restart, and the last committed frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WalKey {
     salt: [u32; 2],
@@ -156,7 +156,7 @@ impl InnerWal {
         let begun = Instant::now();
         loop {
             match Code::check(call!(self.xBeginWriteTransaction())) {
-                Err(Code(Code::BUSY)) if begun.elapsed() < LOCK_WAIT_MAX => {
+                Err(Code(Code::BUSY)) if begun.elapsed() < WRITE_LOCK_TIMEOUT => {
                     std::thread::yield_now()
                 }
                 done => return done,
@@ -203,7 +203,7 @@ impl InnerWal {
         }
         let frames = self.key().frames() as usize;
         let written = wal_bytes(frames.saturating_sub(pages.len()))..wal_bytes(frames);
-        if let Some(filled) = filled_pieces(written)
+        if let Some(filled) = completed_blocks(written)
             // Early writeback is optional: if this fails, the checkpoint only has more to write.
             && let Some(wal) = self.open_again()
         {

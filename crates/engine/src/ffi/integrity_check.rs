@@ -26,8 +26,8 @@ pub(crate) fn check(path: &DiskPath, full: bool) -> Result<Vec<String>, Code> {
     // SAFETY: `plain` is dropped before `vfs`.
     let plain = vfs.with_registered(|vfs| unsafe { PlainConnection::open(&uri, flags, vfs) })?;
     // Clients can use this pragma to write rows that violate a CHECK, so such rows are not corruption.
-    plain.texts(c"PRAGMA ignore_check_constraints=1")?;
-    let mut problems = plain.texts(pragma)?;
+    plain.query_texts(c"PRAGMA ignore_check_constraints=1")?;
+    let mut problems = plain.query_texts(pragma)?;
     problems.retain(|problem| problem != "ok");
     Ok(problems)
 }

@@ -1,8 +1,8 @@
-//! `like()` for a connection on which a client has run `PRAGMA case_sensitive_like`.
+//! A replacement `like()` that undoes a client's `PRAGMA case_sensitive_like` on a shared connection.
 //!
-//! That PRAGMA replaces SQLite's function for the life of the connection, and the new one is not deterministic, even when
-//! it is turned off again. Other clients could then neither make nor read a schema with LIKE in an index or a generated
-//! column. So the connection gets this one instead. It has SQLite's results, but SQLite uses no index for it.
+//! That PRAGMA permanently registers a `like()` that is not marked deterministic, even if it is turned off again. Later clients could
+//! then not create or load a schema with LIKE in an index or a generated column. This replacement is deterministic and gives the
+//! default results, but SQLite cannot use an index to speed it up.
 
 use std::ffi::CString;
 

@@ -1,4 +1,4 @@
-//! The math functions that SQLite has and D1 offers, and that the library is compiled without.
+//! SQLite's math functions, implemented in Rust: D1 offers them, but libSQL is compiled without them.
 //!
 //! As in SQLite, an argument that is not a number, or is outside the function's domain, gives NULL.
 
@@ -98,7 +98,7 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
 }
 
 impl Math {
-    fn of(self, arguments: &[Number]) -> Option<Number> {
+    fn evaluate(self, arguments: &[Number]) -> Option<Number> {
         let result = match (self, arguments) {
             (Self::Constant(value), []) => value,
             (Self::One(f), [x]) => f(x.real()),
@@ -152,7 +152,10 @@ unsafe extern "C" fn x_call(
                 _ => return, // NULL
             };
         }
-        match numbers.get(..count).and_then(|numbers| math.of(numbers)) {
+        match numbers
+            .get(..count)
+            .and_then(|numbers| math.evaluate(numbers))
+        {
             Some(Number::Integer(value)) => c::sqlite3_result_int64(context, value),
             Some(Number::Real(value)) => c::sqlite3_result_double(context, value),
             None => {}

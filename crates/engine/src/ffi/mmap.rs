@@ -17,8 +17,8 @@ pub(crate) fn map(file: BorrowedFd<'_>, span: usize) -> io::Result<MmapMut> {
     unsafe { MmapOptions::new().len(span).map_mut(&file) }
 }
 
-/// Unmaps a mapping of which `used` bytes were touched. Frees the pages in pieces, because the kernel blocks all threads' allocations
-/// meanwhile: for tenths of a second with a few hundred megabytes.
+/// Unmaps `map`, whose first `used` bytes were touched. Frees them in chunks: freeing hundreds of megabytes in one call would block
+/// the allocations of all threads for tenths of a second.
 pub(crate) fn unmap(map: MmapMut, used: usize) {
     const PIECE: usize = 4 << 20;
     for from in (0..used.min(map.len())).step_by(PIECE) {
@@ -40,9 +40,9 @@ pub(crate) struct MappedText(Mapping);
 #[derive(Debug)]
 enum Mapping {
     /// A read-only mapping of the file.
-    Same(Mmap),
+    ReadOnly(Mmap),
     /// A copy-on-write mapping, whose changes are only in memory.
-    Changed(MmapMut),
+    CopyOnWrite(MmapMut),
     /// A decrypted view of an encrypted file, with or without changes.
     Paged(PagedView),
 }
@@ -52,7 +52,7 @@ impl MappedText {
     pub(crate) fn open(file: &Arc<dyn StoredFile>) -> io::Result<Result<Self, (usize, u8)>> {
         let mapping = match file.to_map() {
             // SAFETY: the caller sees to it that the file does not change.
-            Some(file) => Mapping::Same(unsafe { MmapOptions::new().map(file)? }),
+            Some(file) => Mapping::ReadOnly(unsafe { MmapOptions::new().map(file)? }),
             None => Mapping::paged(file, Vec::new(), "")?,
         };
         let bytes = mapping.bytes();
@@ -76,7 +76,7 @@ impl MappedText {
         for range in ranges {
             blank_out(&mut map[range], word);
         }
-        Ok(Self(Mapping::Changed(map)))
+        Ok(Self(Mapping::CopyOnWrite(map)))
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -112,8 +112,8 @@ impl Mapping {
 
     fn bytes(&self) -> &[u8] {
         match self {
-            Self::Same(map) => map,
-            Self::Changed(map) => map,
+            Self::ReadOnly(map) => map,
+            Self::CopyOnWrite(map) => map,
             Self::Paged(view) => view.bytes(),
         }
     }

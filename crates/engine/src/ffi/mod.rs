@@ -1,7 +1,6 @@
 //! Everything unsafe: SQLite's C interface, wrapped thinly in safe types.
 //!
-//! Three layers meet here. `libsql_ffi` holds the generated bindings; this module gives them safe
-//! methods and nothing else; the logic (overlay, readers' WAL, owner, pool) lives outside and knows no pointer.
+//! `libsql_ffi` has the generated bindings. The rest of the engine uses these wrappers, and never handles a raw pointer.
 //!
 //! Rules that hold for the whole module:
 //!
@@ -41,8 +40,8 @@ pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
 pub use connection::caches_share_a_lock;
 pub(crate) use connection::{
-    Block, Connection, FunctionMemory, NoMemory, Setup, StopReason, has_much_left_over, refusal,
-    refuse,
+    Block, Connection, FunctionMemory, NoMemory, Setup, StopReason, refusal, refuse,
+    take_memory_growth,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;
@@ -57,13 +56,13 @@ pub(crate) use statement::{Prepared, Step};
 pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
 pub(crate) use writable_schema::with_writable_schema;
 pub use write_back::write_back;
-pub(crate) use write_back::{STEP_BYTES, begin_write_back, end_write_back};
+pub(crate) use write_back::{SYNC_CHUNK_BYTES, begin_write_back, end_write_back};
 
 #[cfg(test)]
 mod tests {
     use std::ffi::CString;
 
-    /// The gateway and the shell split SQL without SQLite. Every sequence of up to five pieces is tried, also in a trigger.
+    /// Compares our statement splitter with `sqlite3_complete` on all sequences of up to five fragments, also in a trigger.
     #[test]
     fn statements_end_where_sqlite_ends_them() {
         let pieces = [

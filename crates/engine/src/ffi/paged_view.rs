@@ -1,17 +1,15 @@
-//! Shows an encrypted file as one slice of memory, of which only the parts in use take any.
+//! Emulates `mmap` for encrypted files: a *view* is a slice whose chunks are decrypted on first access.
 //!
-//! The kernel cannot map such a file, and a transaction or an import may be larger than memory. So a view maps an empty file
-//! instead. Reading it raises `SIGBUS`, whose handler decrypts the chunk at that address and moves it into place. Beyond
-//! [`LOADED_MAX`] chunks in the process, the oldest one is taken away again. A reader cannot tell, since it gets the same bytes.
+//! Transactions and imports can be larger than memory, so they are read from mapped files, but the kernel cannot decrypt those. A
+//! view maps an empty file instead, so reading it raises `SIGBUS`. The signal handler decrypts the chunk at the faulting address and
+//! maps it there. If the process has more than [`LOADED_MAX`] chunks loaded, the oldest is evicted.
 //!
-//! The handler takes locks and allocates. That is sound because the signal comes only from an instruction that reads a view, and
-//! neither the allocator nor this module reads one. For the same reason, a disk must not hold a lock that its reads wait for while
-//! it copies the bytes that it is given.
+//! The handler takes locks, allocates and reads the disk. To avoid deadlock, no code may read a view while it holds a lock that the
+//! handler needs. The allocator and this module never read a view. A disk implementation may be given a view to write, so it must not
+//! block its own reads while it copies those bytes.
 //!
-//! Trap: a system call raises no signal, but fails with `EFAULT`. So bytes of a view are copied before they go to a socket or a
-//! plain file.
-//!
-//! For an encoded record, [`RecordBytes`](tidemark_protocol::transaction::RecordBytes) enforces this rule.
+//! Trap: a system call on an unloaded chunk fails with `EFAULT` instead of raising the signal. So copy the bytes before writing them
+//! to a socket or a plain file. For encoded transactions, [`RecordBytes`](tidemark_protocol::transaction::RecordBytes) enforces this.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -52,13 +50,13 @@ fn with_pager<T>(work: impl FnOnce(&mut Pager) -> T) -> T {
 }
 
 impl PagedView {
-    /// If the source fails, the process ends with `SIGBUS`, as it does when the kernel cannot read a mapped file.
+    /// Creates a view of `length` bytes that `source` fills on demand. If `source` fails, the process dies with `SIGBUS`.
     pub(crate) fn new(length: usize, source: Source) -> io::Result<Self> {
         let mut pager = PAGER.lock();
         let pager = match &mut *pager {
             Some(pager) => pager,
             none @ None => none.insert(Pager {
-                memory: system::Memory::handle_faults()?,
+                memory: system::Memory::install_handler()?,
                 chunk: CHUNK_MIN.max(rustix::param::page_size()),
                 views: BTreeMap::new(),
                 loaded: VecDeque::new(),
@@ -113,7 +111,7 @@ impl Pager {
         Ok(())
     }
 
-    /// Returns `false` if the address is in no view.
+    /// Loads the chunk that contains `address`. Returns `false` if the address is in no view.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     fn load(&mut self, address: usize) -> io::Result<bool> {
         let before = self.views.range(..=address).next_back();
@@ -144,7 +142,7 @@ mod system {
     /// Holds the empty file that is mapped wherever no chunk is loaded.
     pub(super) struct Memory(OwnedFd);
 
-    fn mapped(start: *mut c_void) -> io::Result<usize> {
+    fn check_mmap(start: *mut c_void) -> io::Result<usize> {
         match start == libc::MAP_FAILED {
             true => Err(io::Error::last_os_error()),
             false => Ok(start.expose_provenance()),
@@ -152,9 +150,9 @@ mod system {
     }
 
     impl Memory {
-        /// Installs the handler. Unlike that of Rust's runtime it runs on the thread's own stack, because it needs room. A stack
-        /// that overflows raises `SIGSEGV`, and is still reported.
-        pub(super) fn handle_faults() -> io::Result<Self> {
+        /// Installs the `SIGBUS` handler. It runs on the thread's normal stack, as the alternate signal stack is too small. Rust
+        /// still reports stack overflows, which raise `SIGSEGV`.
+        pub(super) fn install_handler() -> io::Result<Self> {
             // SAFETY: the name ends with a zero, the descriptor is new, and zeros are a valid `sigaction` that blocks nothing.
             unsafe {
                 let empty = libc::memfd_create(c"view".as_ptr(), libc::MFD_CLOEXEC);
@@ -171,7 +169,7 @@ mod system {
         pub(super) fn reserve(&self, span: usize) -> io::Result<usize> {
             let file = self.0.as_raw_fd();
             // SAFETY: the kernel chooses an unused range.
-            mapped(unsafe {
+            check_mmap(unsafe {
                 libc::mmap(null_mut(), span, libc::PROT_READ, libc::MAP_SHARED, file, 0)
             })
         }
@@ -186,7 +184,7 @@ mod system {
             let (start, flags) = (pointer(view + offset), libc::MAP_SHARED | libc::MAP_FIXED);
             let (file, offset) = (self.0.as_raw_fd(), offset.cast_signed() as libc::off_t);
             // SAFETY: the caller owns the range.
-            mapped(unsafe { libc::mmap(start, length, libc::PROT_READ, flags, file, offset) })
+            check_mmap(unsafe { libc::mmap(start, length, libc::PROT_READ, flags, file, offset) })
                 .map(drop)
         }
 
@@ -202,10 +200,10 @@ mod system {
             let moving = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
             // SAFETY: nobody else knows the new range, and the caller owns the one that it replaces.
             unsafe {
-                let new = mapped(libc::mmap(null_mut(), length, rights, flags, -1, 0))?;
+                let new = check_mmap(libc::mmap(null_mut(), length, rights, flags, -1, 0))?;
                 write(std::slice::from_raw_parts_mut(pointer(new), length))?;
                 let to: *mut c_void = pointer(address);
-                mapped(libc::mremap(pointer(new), length, length, moving, to)).map(drop)
+                check_mmap(libc::mremap(pointer(new), length, length, moving, to)).map(drop)
             }
         }
 
@@ -243,7 +241,7 @@ mod system {
     pub(super) enum Memory {}
 
     impl Memory {
-        pub(super) fn handle_faults() -> io::Result<Self> {
+        pub(super) fn install_handler() -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
         }
 

@@ -33,7 +33,7 @@ impl PlainConnection {
     }
 
     /// Runs `sql` and returns the values of all rows as text, skipping NULLs.
-    pub(super) fn texts(&self, sql: &CStr) -> Result<Vec<String>, Code> {
+    pub(super) fn query_texts(&self, sql: &CStr) -> Result<Vec<String>, Code> {
         let mut texts: Vec<String> = Vec::new();
         let out = (&raw mut texts).cast::<c_void>();
         // SAFETY: the connection is open; the text and what the callback writes to outlive the call.

@@ -30,7 +30,7 @@ const NULL: Outcome = Outcome::Value(Value::Null);
 fn like(call: &Call<'_>, text_index: usize, pattern_index: usize) -> Result<Outcome, Failure> {
     let mut is_match = false;
     if let Some(text) = call.text(text_index)? {
-        let pattern = compiled(call, pattern_index, text)?;
+        let pattern = compile_pattern(call, pattern_index, text)?;
         if let Ok(text) = str::from_utf8(text) {
             is_match = pattern.is_match(text)?;
         }
@@ -43,7 +43,7 @@ fn capture(call: &Call<'_>, group: Class) -> Result<Outcome, Failure> {
     let Some(text) = call.text(0)? else {
         return Ok(NULL);
     };
-    let pattern = compiled(call, 1, text)?;
+    let pattern = compile_pattern(call, 1, text)?;
     let Class::Integer(group) = group else {
         let message = "group number should be integer";
         return Err(Failure::Message(message.to_owned()));
@@ -54,7 +54,7 @@ fn capture(call: &Call<'_>, group: Class) -> Result<Outcome, Failure> {
     let Some(groups) = pattern.groups(text, 0)? else {
         return Ok(NULL);
     };
-    // In sqld a group that took no part is empty if a later group took part, and otherwise NULL.
+    // As in sqld, an unmatched group gives an empty string if a later group matched, and NULL otherwise.
     if groups.iter().skip(group).all(|found| found.is_none()) {
         return Ok(NULL);
     }
@@ -68,7 +68,7 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
     let Some(text) = call.text(0)? else {
         return Ok(NULL);
     };
-    let pattern = compiled(call, 1, text)?;
+    let pattern = compile_pattern(call, 1, text)?;
     let (Ok(text), Some(Ok(replacement))) =
         (str::from_utf8(text), call.text(2)?.map(str::from_utf8))
     else {
@@ -101,10 +101,10 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
 }
 
 /// The pattern in the argument `index`, compiled for a search in `text`.
-fn compiled(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, Failure> {
+fn compile_pattern(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, Failure> {
     let ends_in_newline = text.ends_with(b"\n");
     let kept = call.cached::<Arc<Pattern>>(index);
-    if let Some(kept) = kept.filter(|kept| kept.suits(ends_in_newline)) {
+    if let Some(kept) = kept.filter(|kept| kept.is_valid_for(ends_in_newline)) {
         return Ok(kept);
     }
     let failure = |message: &str| Failure::Message(message.to_owned());

@@ -41,9 +41,8 @@ impl Code {
 
     /// Whether the code means a storage or internal failure, rather than an error of the statement.
     ///
-    /// A corrupt virtual table is a statement error: clients can write garbage into the shadow tables of their full-text index. So is
-    /// SQLITE_FULL: the row ids may have run out, or there is no space for a large transaction, none of which has reached the
-    /// database.
+    /// SQLITE_CORRUPT_VTAB is a statement error, as clients can write garbage into the shadow tables of a full-text index.
+    /// SQLITE_FULL is one too: the row ids ran out, or a large uncommitted transaction ran out of space. The database is intact.
     pub(crate) fn is_system_error(self) -> bool {
         matches!(
             self.primary(),

@@ -23,12 +23,12 @@ pub(crate) fn create_in_scratch(sql: &CStr) -> Result<VtabLayout, String> {
     // SAFETY: the default VFS is a static.
     let plain =
         unsafe { PlainConnection::open(c":memory:", flags, std::ptr::null()) }.map_err(failed)?;
-    plain.texts(sql).map_err(|_| plain.message())?;
+    plain.query_texts(sql).map_err(|_| plain.message())?;
     let tables = c"SELECT name, sql FROM sqlite_schema WHERE rootpage > 0 AND sql NOT NULL";
-    let tables = plain.texts(tables).map_err(failed)?;
+    let tables = plain.query_texts(tables).map_err(failed)?;
     let columns = c"SELECT count(*) FROM sqlite_schema AS s, pragma_table_xinfo(s.name) AS x
                     WHERE s.rootpage = 0 AND x.hidden = 0";
-    let columns = plain.texts(columns).map_err(failed)?;
+    let columns = plain.query_texts(columns).map_err(failed)?;
     Ok(VtabLayout {
         tables: tables
             .chunks_exact(2)

@@ -68,9 +68,8 @@ impl Prepared {
         }
     }
 
-    /// Whether the statement has no result columns and is no PRAGMA, so that it runs only for its effect. SQLite calls
-    /// `DROP TRIGGER IF EXISTS` read-only if the trigger is absent, and does not ask the authorizer, but a newer state may have the
-    /// trigger.
+    /// Whether the statement runs only for its effect: it has no result columns and is not a PRAGMA. Such a statement may write even
+    /// if SQLite reports it as read-only: `DROP TRIGGER IF EXISTS` is read-only on a stale snapshot that lacks the trigger.
     pub(crate) fn is_command(&self) -> bool {
         self.column_count() == 0 && !self.facts.pragma
     }
@@ -152,7 +151,7 @@ impl Prepared {
                     c::SQLITE_STATIC(),
                     UTF8,
                 ),
-                // The pointer of an empty slice is not null, so this is no NULL.
+                // An empty slice has a non-null pointer, so SQLite binds an empty blob and not NULL.
                 Value::Blob(bytes) => c::sqlite3_bind_blob64(
                     self.raw,
                     index,
@@ -256,11 +255,12 @@ impl Prepared {
         unsafe { c::sqlite3_column_int64(self.raw, column) }
     }
 
-    /// Reads the one parameter of another statement, by lending it to this one, which must be `SELECT ?`. SQLite has no
-    /// call that reads a parameter.
+    /// Returns the integer bound to the only parameter of `other`. SQLite has no getter for bindings, so the binding is moved to
+    /// `self`, which must be `SELECT ?`, and then back.
     ///
     /// # Safety
-    /// `other` is alive, is of the same connection, and does not use its parameter meanwhile.
+    ///
+    /// `other` is alive, belongs to the same connection, and does not use its parameter meanwhile.
     pub(super) unsafe fn integer_bound_to(
         &mut self,
         other: *mut c::sqlite3_stmt,

@@ -58,7 +58,7 @@ fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
             Some(b'U') => (1, 8),
             _ => (0, 4),
         };
-        let code = rest.get(mark..mark + digits).and_then(hexadecimal);
+        let code = rest.get(mark..mark + digits).and_then(parse_hex);
         push(
             &mut output,
             code.ok_or_else(|| Failure::Message("invalid Unicode escape".to_owned()))?,
@@ -69,7 +69,7 @@ fn unistr(call: &Call<'_>) -> Result<Outcome, Failure> {
     Ok(Outcome::Text(output))
 }
 
-fn hexadecimal(digits: &[u8]) -> Option<u32> {
+fn parse_hex(digits: &[u8]) -> Option<u32> {
     digits.iter().try_fold(0, |code: u32, digit| {
         Some(code << 4 | char::from(*digit).to_digit(16)?)
     })

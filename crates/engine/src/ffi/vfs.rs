@@ -187,7 +187,7 @@ unsafe extern "C" fn x_access(
     })
 }
 
-/// Keeps the name as it is. The process never changes its directory.
+/// Returns the path unchanged. A relative path stays valid, as the process never changes its working directory.
 unsafe extern "C" fn x_full_pathname(
     _vfs: *mut c::sqlite3_vfs,
     name: *const c_char,

@@ -1,12 +1,10 @@
-//! A WAL of our own between SQLite's pager and libSQL's WAL: the method table, and its safe interface.
+//! Lets Rust code intercept the calls from SQLite's pager to the WAL, through libSQL's virtual WAL interface.
 //!
-//! [`VirtualWal`] is what the overlay and the readers' WAL implement. The functions below translate SQLite's
-//! calls into it: each locks the object, catches panics, and answers with a code. The object is shared
-//! with its owner on the Rust side through `Arc<Mutex<..>>`; the lock is never contended, because a
-//! connection and its owner are one thread at a time.
+//! The writing connection and the read connections each implement [`VirtualWal`]. The `x_` functions are its C callbacks: each locks
+//! the object, calls it, and turns errors and panics into result codes. The lock is never contended, because only the thread that
+//! uses the connection takes it.
 //!
-//! Trap: `xUndo` calls back into the pager, which may read pages through this very table. The pages
-//! are therefore collected first and the callback runs without the lock.
+//! Trap: `xUndo` calls back into the pager, which may re-enter these callbacks to read pages. So it releases the lock first.
 
 use std::ffi::{c_char, c_int, c_longlong, c_uchar, c_uint, c_void};
 use std::io::ErrorKind;
@@ -20,9 +18,9 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::inner_wal::{InnerWal, SYNC_NORMAL};
 use super::result_code::Code;
-use super::write_back::{synced_in_steps, write_back};
+use super::write_back::{with_periodic_sync, write_back};
 
-const FILLED: &str = "libSQL fills in every method of its own WAL and manager";
+const METHOD_IS_SET: &str = "libSQL fills in every method of its own WAL and manager";
 
 /// Replaces libSQL's WAL. The default methods pass reads through and refuse writes. A WAL that takes writes implements all
 /// methods from [`VirtualWal::begin_write`] on, except `end_write`.
@@ -165,7 +163,7 @@ impl CheckpointCall {
         }
         let file = inner.file();
         let wal = inner.raw();
-        let method = wal.methods.xCheckpoint.expect(FILLED);
+        let method = wal.methods.xCheckpoint.expect(METHOD_IS_SET);
         // SAFETY: the arguments are those that SQLite passed to our `xCheckpoint`, which is still on
         // the stack; the object is alive and `inner` is exclusive, and with it the file.
         let checkpoint = || unsafe {
@@ -185,17 +183,16 @@ impl CheckpointCall {
             )
         };
         // SAFETY: the file belongs to the object, which a checkpoint leaves open.
-        Code::check(unsafe { synced_in_steps(file, check_write, checkpoint) })
+        Code::check(unsafe { with_periodic_sync(file, check_write, checkpoint) })
     }
 }
 
 /// The Rust object that the opaque `wal_manager_impl` and `wal_impl` pointers point to.
-struct Slot<W> {
+struct WalHandle<W> {
     wal: Arc<Mutex<W>>,
 }
 
-/// The table that makes SQLite use `wal`. Ownership of the slot passes to SQLite, which gives it back
-/// through `xDestroy`.
+/// Returns a libSQL WAL manager that makes a connection use `wal`. SQLite owns its `pData`, and frees it through `xDestroy`.
 pub(super) fn manager<W: VirtualWal>(wal: Arc<Mutex<W>>) -> c::libsql_wal_manager {
     c::libsql_wal_manager {
         bUsesShm: 1,
@@ -204,7 +201,7 @@ pub(super) fn manager<W: VirtualWal>(wal: Arc<Mutex<W>>) -> c::libsql_wal_manage
         xLogDestroy: Some(x_log_destroy),
         xLogExists: Some(x_log_exists::<W>),
         xDestroy: Some(x_destroy::<W>),
-        pData: Box::into_raw(Box::new(Slot { wal })).cast(),
+        pData: Box::into_raw(Box::new(WalHandle { wal })).cast(),
     }
 }
 
@@ -252,7 +249,7 @@ unsafe fn with<W, P, R>(
     work: impl FnOnce(&mut W) -> Result<R, Code>,
 ) -> Result<R, Code> {
     // SAFETY: by this function's contract.
-    let slot = unsafe { &*wal.cast::<Slot<W>>() };
+    let slot = unsafe { &*wal.cast::<WalHandle<W>>() };
     catch_unwind(AssertUnwindSafe(|| {
         // The panic that poisons the lock happened on this connection: its state is in doubt.
         let mut wal = slot.wal.lock().map_err(|_| Code(c::SQLITE_INTERNAL))?;
@@ -292,7 +289,7 @@ unsafe extern "C" fn x_open<W: VirtualWal>(
     unsafe {
         let built_in = c::sqlite3_wal_manager;
         let mut inner = std::mem::zeroed::<c::libsql_wal>();
-        let open = built_in.xOpen.expect(FILLED);
+        let open = built_in.xOpen.expect(METHOD_IS_SET);
         let code = open(
             built_in.pData,
             vfs,
@@ -312,9 +309,9 @@ unsafe extern "C" fn x_open<W: VirtualWal>(
         if let Err(code) = stored {
             return code.0; // the inner object leaks: its lock is poisoned and nothing is usable
         }
-        let wal = (*manager.cast::<Slot<W>>()).wal.clone();
+        let wal = (*manager.cast::<WalHandle<W>>()).wal.clone();
         (*out).methods = methods::<W>();
-        (*out).pData = Box::into_raw(Box::new(Slot { wal })).cast();
+        (*out).pData = Box::into_raw(Box::new(WalHandle { wal })).cast();
     }
     c::SQLITE_OK
 }
@@ -330,11 +327,11 @@ unsafe extern "C" fn x_close<W: VirtualWal>(
     // SAFETY: SQLite closes a WAL once, with the pointer that `x_open` made, and does not use it again.
     unsafe {
         let inner = with::<W, _, _>(wal, |wal| Ok(wal.inner_slot().take()));
-        drop(Box::from_raw(wal.cast::<Slot<W>>()));
+        drop(Box::from_raw(wal.cast::<WalHandle<W>>()));
         match inner {
             Ok(Some(inner)) => {
                 let built_in = c::sqlite3_wal_manager;
-                let close = built_in.xClose.expect(FILLED);
+                let close = built_in.xClose.expect(METHOD_IS_SET);
                 let data = inner.raw().pData;
                 close(built_in.pData, data, db, sync_flags, buffer_bytes, buffer)
             }
@@ -346,7 +343,7 @@ unsafe extern "C" fn x_close<W: VirtualWal>(
 
 unsafe extern "C" fn x_destroy<W>(manager: *mut c::wal_manager_impl) {
     // SAFETY: SQLite destroys a manager once, with the pointer that `manager` made.
-    unsafe { drop(Box::from_raw(manager.cast::<Slot<W>>())) };
+    unsafe { drop(Box::from_raw(manager.cast::<WalHandle<W>>())) };
 }
 
 unsafe extern "C" fn x_log_destroy(
@@ -357,7 +354,7 @@ unsafe extern "C" fn x_log_destroy(
     // SAFETY: the arguments are those SQLite would give its own manager.
     unsafe {
         let built_in = c::sqlite3_wal_manager;
-        built_in.xLogDestroy.expect(FILLED)(built_in.pData, vfs, name)
+        built_in.xLogDestroy.expect(METHOD_IS_SET)(built_in.pData, vfs, name)
     }
 }
 
@@ -374,7 +371,7 @@ unsafe extern "C" fn x_log_exists<W: VirtualWal>(
             return c::SQLITE_OK;
         }
         let built_in = c::sqlite3_wal_manager;
-        built_in.xLogExists.expect(FILLED)(built_in.pData, vfs, name, exists)
+        built_in.xLogExists.expect(METHOD_IS_SET)(built_in.pData, vfs, name, exists)
     }
 }
 
@@ -588,15 +585,18 @@ unsafe extern "C" fn x_callback(_wal: *mut c::wal_impl) -> c_int {
 
 unsafe extern "C" fn x_limit<W: VirtualWal>(wal: *mut c::wal_impl, limit: c_longlong) {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    let _ =
-        unsafe { with_inner::<W, _>(wal, |it| it.methods.xLimit.expect(FILLED)(it.pData, limit)) };
+    let _ = unsafe {
+        with_inner::<W, _>(wal, |it| {
+            it.methods.xLimit.expect(METHOD_IS_SET)(it.pData, limit)
+        })
+    };
 }
 
 unsafe extern "C" fn x_exclusive_mode<W: VirtualWal>(wal: *mut c::wal_impl, op: c_int) -> c_int {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
     unsafe {
         with_inner::<W, _>(wal, |it| {
-            it.methods.xExclusiveMode.expect(FILLED)(it.pData, op)
+            it.methods.xExclusiveMode.expect(METHOD_IS_SET)(it.pData, op)
         })
     }
     .unwrap_or(0)
@@ -604,17 +604,22 @@ unsafe extern "C" fn x_exclusive_mode<W: VirtualWal>(wal: *mut c::wal_impl, op: 
 
 unsafe extern "C" fn x_heap_memory<W: VirtualWal>(wal: *mut c::wal_impl) -> c_int {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    unsafe { with_inner::<W, _>(wal, |it| it.methods.xHeapMemory.expect(FILLED)(it.pData)) }
-        .unwrap_or(0)
+    unsafe {
+        with_inner::<W, _>(wal, |it| {
+            it.methods.xHeapMemory.expect(METHOD_IS_SET)(it.pData)
+        })
+    }
+    .unwrap_or(0)
 }
 
 unsafe extern "C" fn x_file<W: VirtualWal>(wal: *mut c::wal_impl) -> *mut c::sqlite3_file {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    unsafe { with_inner::<W, _>(wal, |it| it.methods.xFile.expect(FILLED)(it.pData)) }
+    unsafe { with_inner::<W, _>(wal, |it| it.methods.xFile.expect(METHOD_IS_SET)(it.pData)) }
         .unwrap_or(ptr::null_mut())
 }
 
 unsafe extern "C" fn x_db<W: VirtualWal>(wal: *mut c::wal_impl, db: *mut c::sqlite3) {
     // SAFETY: `wal` came from `x_open::<W>`; the inner object is alive while it is in its slot.
-    let _ = unsafe { with_inner::<W, _>(wal, |it| it.methods.xDb.expect(FILLED)(it.pData, db)) };
+    let _ =
+        unsafe { with_inner::<W, _>(wal, |it| it.methods.xDb.expect(METHOD_IS_SET)(it.pData, db)) };
 }

@@ -1,7 +1,7 @@
-//! Allows writes to `sqlite_schema` for a while.
+//! Temporarily allows writes to `sqlite_schema`, which SQLite's defensive mode forbids.
 //!
-//! SQLite allows them only on a connection that is not defensive. A SQL function switches that setting. Only the engine's own
-//! statements can call it: the authorizer does not permit it, and it may not be part of a schema.
+//! The SQL function `tidemark_defensive` turns that mode off and on. Clients cannot call it: the authorizer rejects it, and
+//! `SQLITE_DIRECTONLY` keeps it out of views and triggers.
 
 use std::ffi::{CString, c_int};
 use std::ptr;

@@ -1,11 +1,9 @@
-//! Writes large files to the disk a little at a time.
+//! Flushes large files in small chunks, so that they do not stall syncs of the Raft log.
 //!
-//! A sync hands all of a file's new data to the disk, and other syncs wait behind it. That includes the log's, on which every
-//! write and the leader's term depend. A disk that writes 50 MB/s needs five seconds for a large transaction. So its pages are
-//! written back in portions, and other syncs run in between.
+//! One large fsync can occupy the disk for seconds. Syncs of the Raft log queue behind it, which delays all writes and can cost the
+//! leader its leadership. Flushing in chunks lets those syncs run in between.
 //!
-//! For the same reason a WAL is written back as it grows. Linux would collect what all databases write, and then write hundreds of
-//! megabytes in one go.
+//! A WAL is also flushed as it grows. Otherwise Linux would buffer the writes of all databases, and flush hundreds of megabytes at once.
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +16,7 @@ use super::result_code::Code;
 use super::write_hook::{OriginalFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
-pub(crate) const STEP_BYTES: usize = 1 << 20;
+pub(crate) const SYNC_CHUNK_BYTES: usize = 1 << 20;
 /// Bytes per writeback call, which is cheaper than a sync. They take a millisecond at 250 MB/s.
 const WRITE_BACK_BYTES: usize = 256 << 10;
 
@@ -56,11 +54,11 @@ pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Resu
     Ok(())
 }
 
-/// Returns the aligned blocks that an append has completed. `None` if there are none, or enough to fill the disk's queue.
-pub(super) fn filled_pieces(written: Range<usize>) -> Option<Range<usize>> {
+/// Returns the aligned blocks that an append has filled, for early writeback. `None` if there are none, or over `SYNC_CHUNK_BYTES`.
+pub(super) fn completed_blocks(written: Range<usize>) -> Option<Range<usize>> {
     let piece = |offset: usize| offset - offset % WRITE_BACK_BYTES;
     let filled = piece(written.start)..piece(written.end);
-    (!filled.is_empty() && filled.len() <= STEP_BYTES).then_some(filled)
+    (!filled.is_empty() && filled.len() <= SYNC_CHUNK_BYTES).then_some(filled)
 }
 
 /// Starts writing back a byte range, without waiting. The next sync reports any failure.
@@ -84,11 +82,11 @@ pub(crate) fn begin_write_back(file: &DiskFile, bytes: Range<usize>) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn begin_write_back(_file: &DiskFile, _bytes: Range<usize>) {}
 
-/// Runs `work`, syncing the file after every `STEP_BYTES` written to it. `check` sees each write first, and may refuse it.
+/// Runs `work`, syncing the file after every `SYNC_CHUNK_BYTES` written to it. `check` sees each write first, and may refuse it.
 ///
 /// # Safety
 /// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.
-pub(super) unsafe fn synced_in_steps<R>(
+pub(super) unsafe fn with_periodic_sync<R>(
     file: *mut c::sqlite3_file,
     check: impl Fn(&[u8], i64) -> Result<(), Code>,
     work: impl FnOnce() -> R,
@@ -98,7 +96,7 @@ pub(super) unsafe fn synced_in_steps<R>(
         check(bytes, offset)?;
         file.write(bytes, offset)?;
         unsynced += bytes.len();
-        if unsynced < STEP_BYTES {
+        if unsynced < SYNC_CHUNK_BYTES {
             return Ok(());
         }
         unsynced = 0;
@@ -119,11 +117,11 @@ mod tests {
     #[test]
     fn small_writes_hand_over_each_full_piece_once_and_a_large_one_nothing() {
         let writes = (0..1000).map(|frame| frame * 4120..(frame + 1) * 4120);
-        let pieces: Vec<_> = writes.filter_map(filled_pieces).collect();
+        let pieces: Vec<_> = writes.filter_map(completed_blocks).collect();
         let full = (0..4_120_000 / WRITE_BACK_BYTES)
             .map(|at| at * WRITE_BACK_BYTES..(at + 1) * WRITE_BACK_BYTES);
         assert_eq!(pieces, full.collect::<Vec<_>>());
-        assert_eq!(filled_pieces(0..2 * STEP_BYTES), None);
+        assert_eq!(completed_blocks(0..2 * SYNC_CHUNK_BYTES), None);
     }
 
     #[test]

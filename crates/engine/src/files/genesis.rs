@@ -1,8 +1,7 @@
-//! The empty database: one constant page, the same on every node for ever.
+//! The fixed first page with which every new database starts.
 //!
-//! SQLite's own first page depends on its version and settings. So a new database starts from these bytes, and all copies have
-//! the same first position without coordination. Every later page arrives through the WAL. The bytes are part of the storage
-//! format and never change.
+//! The page that SQLite would create depends on its version and settings. With a constant page, all nodes create identical empty
+//! databases, with the same checksum, without coordination. These bytes are part of the storage format, and must never change.
 
 use tidemark_protocol::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 

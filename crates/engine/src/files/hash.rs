@@ -1,9 +1,7 @@
-//! Page hashes and the state checksum.
+//! Page hashes, and the checksum of a whole database, which is the XOR of its page hashes.
 //!
-//! The state checksum is the XOR of the hashes of all pages, each seeded with its page number so that
-//! swapped pages do not cancel out. A page that does not exist counts as zero. One page has no content
-//! by SQLite's file format: the one that holds the lock bytes (at 1 GiB). It is never written and
-//! counts as zero too.
+//! Each hash is seeded with the page number, so swapping two pages changes the checksum. Pages that do not exist hash to zero. So
+//! does SQLite's lock-byte page at offset 1 GiB, which is never written.
 
 use std::collections::HashMap;
 
@@ -43,7 +41,7 @@ impl PageHashes {
     }
 
     /// Returns an empty table with capacity for `page_count` hashes.
-    pub(crate) fn room_for(page_count: u32) -> Self {
+    pub(crate) fn with_page_capacity(page_count: u32) -> Self {
         Self::of(Vec::with_capacity(with_spare(page_count as usize)))
     }
 
@@ -141,7 +139,7 @@ impl Change {
     }
 }
 
-/// A state some transactions ahead of a [`PageHashes`], kept as the difference.
+/// The page hashes after some further transactions, stored as the differences from a base [`PageHashes`].
 #[derive(Clone, Debug)]
 pub(crate) struct TipHashes {
     changed: HashMap<PageNo, u64>,
@@ -271,7 +269,7 @@ mod tests {
                 .iter()
                 .for_each(|change| base.advance(change));
             let mut ahead = TipHashes::of(&PageHashes::default());
-            // The tip ran ahead first, acknowledgements followed.
+            // The first `acknowledged` changes also reach the base hashes, each after it has reached `ahead`.
             let mut moving = PageHashes::default();
             for (index, change) in changes.iter().enumerate() {
                 ahead.advance(&moving, change);

@@ -1,26 +1,26 @@
-//! The file `hashes` has the hash of each page of `main.db`, so that a large database opens without being read.
+//! The file `hashes` stores the hash of each page of `main.db`, so that opening a large database needs no full scan.
 //!
-//! Opening lays the pages of the WAL over these hashes, and looks their checksum up in `positions`. If anything does not fit, it
-//! removes the file and reads every page. Otherwise each page is [checked when it is read](crate::state::known_hashes). So a wrong
-//! file can never cause a wrong answer. But it could make intact pages look damaged, or make the log skip a transaction.
+//! Opening combines these hashes with those of the WAL's pages, and looks up the resulting checksum in the `positions` journal. On a
+//! mismatch it deletes the hash file and scans all pages. Otherwise each page is [checked when it is
+//! read](crate::state::known_hashes). So a stale hash file cannot cause a wrong query result, but it could make intact pages look
+//! damaged, or make Raft log replay skip a transaction. To prevent that, the header has a validity condition, which each checkpoint
+//! updates:
 //!
-//! # Why it describes `main.db`
-//!
-//! 1. Before frames are copied to `main.db`, the header names the WAL's generation and length, and is synced. The file then is valid
-//!    only with a WAL that still has these frames. They cover every page that the copy changes or tears.
-//! 2. Once `main.db` has all frames and is synced, the changed hashes are appended. Then the header is updated to include them, and
-//!    names the modification time of `main.db` instead of a WAL. Neither write is synced.
+//! 1. Before the checkpoint, the WAL's salt and length are written to the header and synced. The hash file is now valid only while
+//!    the WAL has those frames, which cover every page that the checkpoint may change or tear.
+//! 2. After `main.db` is complete and synced, the changed hashes are appended. The header then gets the new length, and the
+//!    modification time of `main.db` as its condition. Neither write is synced.
 //!
 //! | event | the next open |
 //! |---|---|
-//! | a kill | finds the header of step 1 or 2, and ignores what lies behind its end |
+//! | the process is killed | uses the header of step 1 or 2, and ignores entries that it does not count |
 //! | a power loss after step 2 | finds one of the two headers, or a wrong CRC |
-//! | the WAL starts over, is lost or is cut between the steps | lacks the frames, and reads every page |
-//! | an older program, or a person, changes `main.db` | finds another time or generation, and reads every page |
-//! | a page is found damaged | finds no file, and reads every page; so the log gets its chance to repair it |
+//! | the WAL is reset, lost or truncated between the steps | misses the required frames, and scans all pages |
+//! | another program changes `main.db` | finds a different time or salt, and scans all pages |
+//! | a read detects damage, and deletes the hash file | scans all pages, so that Raft log replay can try to repair them |
 //!
-//! If step 1 fails, the checkpoint fails. If step 2 fails, the file is removed, and the next checkpoint writes it anew. So does
-//! a checkpoint after which the changes would outgrow the table. `docs/internals/formats/files.md` has the layout.
+//! If step 1 fails, the checkpoint fails. If step 2 fails, the hash file is deleted, and the next checkpoint recreates it. It is also
+//! rewritten when too many changes have been appended. `docs/internals/formats/files.md` has the layout.
 
 use std::io::{self, Read};
 
@@ -36,7 +36,7 @@ use crate::options::SMALL_BYTES_MAX;
 use crate::state::known_hashes::{KnownHashes, Version};
 
 /// A database up to this size has no hash file. Reading all its pages is faster than syncing that file's header.
-const UNSTORED_BYTES_MAX: u64 = 256 << 10;
+const HASH_FILE_THRESHOLD: u64 = 256 << 10;
 const MAGIC_AND_VERSION: [u8; 6] = *b"TMHA\x01\0";
 const HEADER_BYTES: usize = 40;
 const HASH_BYTES: usize = 8;
@@ -130,7 +130,7 @@ impl HashFile {
     pub(crate) fn create(&mut self, hashes: &[u64], wal: Option<WalKey>) {
         self.update(|this, main| {
             if wal.is_some() {
-                // The hashes must not be ahead of what is durable.
+                // Sync the WAL first: the stored hashes must not describe pages that a power loss could undo.
                 this.directory.join(WAL).open()?.sync_data()?;
             }
             let valid_if = wal.map_or_else(|| ValidIf::unchanged(main), ValidIf::Wal);
@@ -141,13 +141,13 @@ impl HashFile {
         });
     }
 
-    /// Records the WAL in the header before a checkpoint (step 1). The caller must sync the result before copying a frame.
-    pub(crate) fn before_copy(&mut self, wal: WalKey) -> Result<UnsyncedHeader, EngineError> {
+    /// Before a checkpoint, marks the hashes as valid only together with `wal`. Sync the result before copying any frame.
+    pub(crate) fn before_checkpoint(&mut self, wal: WalKey) -> Result<UnsyncedHeader, EngineError> {
         let path = self.directory.join(HASHES);
         let Some(header) = self.header.as_mut().filter(|_| wal.frames() > 0) else {
             return Ok(UnsyncedHeader(None));
         };
-        // Keep the old condition if the WAL restarted before `after_copy` ran: the new WAL does not cover all changes.
+        // Keep the old condition if the WAL restarted before `after_checkpoint` ran: the new WAL does not cover all changes.
         if !matches!(header.valid_if, ValidIf::Wal(needed) if !needed.is_within(wal)) {
             header.valid_if = ValidIf::Wal(wal);
         }
@@ -164,8 +164,8 @@ impl HashFile {
         Ok(UnsyncedHeader(Some((file, path))))
     }
 
-    /// Stores the changed hashes after a complete checkpoint (step 2). `main.db` must hold `version` and be synced.
-    pub(crate) fn after_copy(&mut self, known: &KnownHashes, version: Version) {
+    /// Stores the changed hashes after a complete checkpoint. `main.db` must hold `version` and be synced.
+    pub(crate) fn after_checkpoint(&mut self, known: &KnownHashes, version: Version) {
         self.update(|this, main| {
             let pages = u32::try_from(main.size / PAGE_SIZE as u64).map_err(io::Error::other)?;
             let (valid_if, changes) =
@@ -189,17 +189,17 @@ impl HashFile {
         });
     }
 
-    /// Calls `write` with the metadata of `main.db`, unless the database needs no file.
+    /// Updates the hash file by calling `write`, or deletes it if that fails. A small database gets no hash file.
     fn update(&mut self, write: impl FnOnce(&Self, &Metadata) -> io::Result<Header>) {
         let written = match main_path(&self.directory).metadata() {
-            Ok(main) if self.header.is_none() && main.size <= UNSTORED_BYTES_MAX => return,
+            Ok(main) if self.header.is_none() && main.size <= HASH_FILE_THRESHOLD => return,
             main => main.and_then(|main| write(self, &main)),
         };
         self.header = written.as_ref().ok().copied();
         if let Err(error) = written {
             let directory = self.directory.display();
             tracing::warn!(%directory, %error, "page hashes are not stored; the next open reads the whole database");
-            // A failed removal is safe: the file still has the header from `before_copy`, or none.
+            // A failed removal is safe: the file still has the header from `before_checkpoint`, or none.
             let _ = Self::remove(&self.directory);
         }
     }
@@ -322,7 +322,7 @@ impl Header {
 
     fn read_hashes(&self, file: &mut DiskFile) -> Option<PageHashes> {
         let mut crc = crc32fast::Hasher::new();
-        let mut hashes = PageHashes::room_for(self.pages.max(self.table_count));
+        let mut hashes = PageHashes::with_page_capacity(self.pages.max(self.table_count));
         read_entries(file, self.table_count, &mut crc, |hash| {
             hashes.push(u64::from_le_bytes(*hash));
         })?;
@@ -429,7 +429,7 @@ mod tests {
             }]);
             pages = pages_after;
             let before = file.header.map(|header| header.end());
-            file.after_copy(&known, version);
+            file.after_checkpoint(&known, version);
             assert!(load(home.path()).unwrap() == expected, "round {round}");
             let end = file.header.unwrap().end();
             assert!(before.is_none_or(|before| (before..before + 300).contains(&end)));

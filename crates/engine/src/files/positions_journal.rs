@@ -1,15 +1,14 @@
-//! The positions journal: which states the database files may hold.
+//! The positions journal, from which a database recovers its position (epoch, sequence number and checksum) when it opens.
 //!
-//! The file `positions` lists the position that was durable at the last complete checkpoint, and then one position for each
-//! apply since. Opening a database hashes its pages and looks the checksum up here. So an entry is only a candidate, and may be
-//! written lazily:
+//! The file `positions` lists the position that was durable at the last complete checkpoint, and then one position for each batch of
+//! transactions written to the WAL since. Opening a database hashes its pages and looks the checksum up here. An entry that does not
+//! match is ignored, so extra entries are harmless:
 //!
-//! * An entry is appended **before** its apply, with one write and no sync. It survives a crash of the process. A power loss
-//!   may cut off the tail, and frames of the WAL too. If the content is then not found, the log is replayed from the first
-//!   entry on.
-//! * The file is replaced atomically **after** a complete checkpoint has synced the database file, and then holds only the
-//!   durable position. A crash in between leaves the old list, which ends with that same position. The log is then merely kept
-//!   for longer.
+//! * An entry is appended **before** the WAL write, without a sync. It survives a crash of the process. A power loss may cut off the
+//!   tail, and frames of the WAL too. If no entry matches then, the Raft log is replayed from the first entry on.
+//! * The file is replaced atomically **after** a complete checkpoint has synced the database file, and then holds only the durable
+//!   position. A crash in between leaves the old list, which ends with that same position. The Raft log is then merely kept for
+//!   longer.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -90,7 +89,7 @@ impl Journal {
         };
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(at("read", &path))?;
-        if let Some(other) = owner_of(&bytes).filter(|owner| *owner != id) {
+        if let Some(other) = database_id_of(&bytes).filter(|owner| *owner != id) {
             let reason = format!("its journal is of database {other}, expected {id}");
             return Err(OpenError::NotADatabase { path, reason });
         }
@@ -180,7 +179,7 @@ pub(crate) struct JournalReport {
 }
 
 /// Inspects the bytes of a database's journal, continuing past damaged entries.
-pub(crate) fn survey(id: LocalId, bytes: &[u8]) -> JournalReport {
+pub(crate) fn inspect_journal(id: LocalId, bytes: &[u8]) -> JournalReport {
     let mut survey = JournalReport {
         entries: Vec::new(),
         problems: Vec::new(),
@@ -248,7 +247,7 @@ fn encode_entry(position: &Position) -> [u8; ENTRY_BYTES] {
 }
 
 /// Returns the database id from a journal's header, if the magic and version match.
-fn owner_of(bytes: &[u8]) -> Option<LocalId> {
+fn database_id_of(bytes: &[u8]) -> Option<LocalId> {
     let header = encode(LocalId::CATALOGUE, &crate::files::genesis::position());
     let is_ours = bytes.get(..8)? == &header[..8];
     let id = bytes.get(8..HEADER_BYTES)?.try_into().ok()?;

@@ -1,11 +1,9 @@
-//! Keeps large transactions in files instead of on the heap.
+//! Keeps large transactions in memory-mapped temporary files instead of on the heap, so the kernel can page them out.
 //!
-//! The file has no name, so it disappears with its last user or in a crash. That loses nothing, because the log makes a
-//! transaction durable. The file is mapped into memory. The record thus reads like any other, and the kernel can reclaim the
-//! memory.
+//! The files are unnamed, and vanish on close or in a crash. That is safe, because durability comes from the Raft log.
 //!
-//! Bytes are added by writing to the file, so a full disk causes an error and not a signal. Existing bytes may be changed
-//! through the map, unless the file is encrypted. If the disk cannot read them back, the process ends with `SIGBUS` and recovers from its log.
+//! Appends use `write`, so a full disk gives an error instead of a signal. Overwrites use the mapping, unless the file is encrypted.
+//! If reading the mapping hits an I/O error, the process dies with `SIGBUS`, and recovers from the Raft log at its next start.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -20,7 +18,7 @@ use crate::ffi::{PagedView, map, unmap};
 use crate::files;
 
 /// The maximum size of a spill file. A running transaction may hold two images of each page.
-const SPAN: usize = 2 * RECORD_BYTES_MAX + (64 << 20);
+const SPILL_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX + (64 << 20);
 
 const MAPPED: &str = "mapped until it is dropped";
 
@@ -43,18 +41,18 @@ enum View {
 }
 
 impl Spill {
-    /// A record for which no memory is reserved goes to a file beyond this size.
+    /// A transaction that is not charged to the memory budget spills to a file above this size.
     pub const UNRESERVED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 4 << 20 };
 
     /// Creates an empty spill file on the disk of `directory`.
     pub fn new(directory: &DiskPath) -> io::Result<Self> {
         let file = directory.temporary_file()?;
         let view = if let Some(plain) = file.to_map() {
-            View::Plain(map(plain.as_fd(), SPAN)?)
+            View::Plain(map(plain.as_fd(), SPILL_BYTES_MAX)?)
         } else {
             let file = file.clone();
             let source = move |into: &mut [u8], offset| file.fill_at(into, offset as u64).map(drop);
-            View::Encrypted(PagedView::new(SPAN, Box::new(source))?)
+            View::Encrypted(PagedView::new(SPILL_BYTES_MAX, Box::new(source))?)
         };
         Ok(Self {
             map: Some(view),
@@ -75,7 +73,7 @@ impl Spill {
 }
 
 impl Drop for Spill {
-    /// Unmaps and closes the file on another thread, because readers or async tasks may be waiting for this one.
+    /// Unmaps and closes the file in the background, so that a reader or Tokio worker that drops it does not block.
     fn drop(&mut self) {
         let Some(map) = self.map.take() else {
             return;
@@ -117,8 +115,8 @@ impl Backing for Spill {
 
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
         let length = self.length + bytes.len();
-        if length > SPAN {
-            let text = format!("a transaction of {length} bytes, at most {SPAN}");
+        if length > SPILL_BYTES_MAX {
+            let text = format!("a transaction of {length} bytes, at most {SPILL_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
         self.write(self.length, bytes)?;

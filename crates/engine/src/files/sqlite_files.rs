@@ -18,7 +18,7 @@ pub(crate) const INDEX_LOCKS: Range<usize> = 0..8;
 /// The lock of the database file.
 pub(crate) const FILE_LOCK: Range<usize> = 8..9;
 /// Names a directory for SQLite's temporary files.
-const TEMPORARY_VARIABLE: &str = "SQLITE_TMPDIR";
+const TMPDIR_ENV_VAR: &str = "SQLITE_TMPDIR";
 
 #[derive(Debug)]
 pub(crate) struct SqliteFiles {
@@ -76,7 +76,7 @@ impl SqliteFiles {
     ///
     /// It lies beside the database's directory. `/tmp` is often in memory, and would count against the node's memory.
     pub(crate) fn temporary_file(&self) -> io::Result<DiskFile> {
-        let named = std::env::var_os(TEMPORARY_VARIABLE).map(|it| self.main.with_path(it));
+        let named = std::env::var_os(TMPDIR_ENV_VAR).map(|it| self.main.with_path(it));
         let directory = named.filter(DiskPath::is_dir);
         let directory = directory.or_else(|| self.main.parent()?.parent());
         directory.ok_or(io::ErrorKind::NotFound)?.temporary_file()

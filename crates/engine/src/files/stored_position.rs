@@ -15,9 +15,9 @@ const HEADER_BYTES: usize = 32;
 /// The offset of the big-endian page count in SQLite's header.
 const PAGES_AT: usize = 28;
 
-/// Returns the position that a database recorded, if it was closed after a complete checkpoint or has no files yet. Only
-/// opening it verifies that. Returns `None` otherwise, and also if the database is so slow to open or so clearly damaged that it
-/// should be opened at once.
+/// Reads a closed database's position from its journal, without verifying it against the pages. A database without files has the
+/// initial position. Returns `None` if the caller should open the database now: it is not fully checkpointed, is visibly damaged, or
+/// needs a slow scan to open.
 pub fn claimed_position(directory: &DiskPath, id: LocalId) -> Option<Position> {
     if is_marked_damaged(directory) {
         return None; // nothing of it is to be believed

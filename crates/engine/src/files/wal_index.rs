@@ -1,7 +1,7 @@
-//! The index of a WAL, which all connections of a database share in memory.
+//! SQLite's WAL index (normally the `-shm` file), kept on the heap and shared by all connections of a database.
 //!
-//! SQLite uses it in regions of 32 KiB, and that of a short WAL is nearly all zeros. So while no connection has it mapped, only the
-//! non-zero words are kept. The next connection finds it as the last one left it, and need not recover the WAL.
+//! The index takes at least 32 KiB, but is nearly all zeros for a short WAL. To save memory, only its non-zero words are kept while
+//! no connection uses it. The next connection expands it again, and so need not run WAL recovery.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

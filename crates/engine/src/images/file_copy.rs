@@ -1,7 +1,7 @@
-//! Writes a state into a new file, taking what it can from the file of an open database.
+//! Writes one version of a database to a new file, by copying the live database file and correcting the pages that differ.
 //!
-//! That file changes meanwhile, and lacks the newest pages. So every page is compared with the state's hash, and replaced if
-//! it differs. Where the file system can share blocks, only the replaced pages are written.
+//! The live file changes during the copy, and lacks the newest pages. So each page is compared with its expected hash, and fetched
+//! separately on a mismatch. If the file system supports reflinks, only the corrected pages are written.
 
 use std::io;
 
@@ -9,15 +9,16 @@ use tidemark_host::{DiskPath, Mode};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::database::Database;
-use crate::ffi::{STEP_BYTES, begin_write_back, end_write_back};
+use crate::ffi::{SYNC_CHUNK_BYTES, begin_write_back, end_write_back};
 use crate::files::hash::{LOCK_PAGE, page_hash};
 
 /// The most bytes queued for writeback at once. This limits how long a sync of the Raft log waits.
-const QUEUED_BYTES_MAX: usize = 4 * STEP_BYTES;
+const QUEUED_BYTES_MAX: usize = 4 * SYNC_CHUNK_BYTES;
 
 impl Database {
-    /// Writes the state with these `hashes` to the file `path`, and syncs it. `read` supplies the pages that this database's
-    /// file lacks. `step` is called for each megabyte, and may end the work. After a failure the caller removes the file.
+    /// Writes the state with these `hashes` to the file `path`, and syncs it. `read` supplies the pages that this database's file
+    /// lacks. `step` is called for each megabyte, and cancels the copy by returning an error. After a failure the caller removes the
+    /// file.
     pub fn copy_state(
         &self,
         path: &DiskPath,
@@ -31,11 +32,11 @@ impl Database {
         let is_shared = file.try_share_blocks(&**main);
         file.set_len((hashes.len() * PAGE_SIZE) as u64)?;
         let source = if is_shared { &file } else { main };
-        let mut buffer = vec![[0; PAGE_SIZE]; STEP_BYTES / PAGE_SIZE];
+        let mut buffer = vec![[0; PAGE_SIZE]; SYNC_CHUNK_BYTES / PAGE_SIZE];
         let mut numbers = (1..).map(PageNo);
         for (index, hashes) in hashes.chunks(buffer.len()).enumerate() {
             step()?;
-            let (offset, pages) = (index * STEP_BYTES, &mut buffer[..hashes.len()]);
+            let (offset, pages) = (index * SYNC_CHUNK_BYTES, &mut buffer[..hashes.len()]);
             match source.read_exact_at(pages.as_flattened_mut(), offset as u64) {
                 // Pages beyond the end fail the comparison.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
@@ -59,9 +60,9 @@ impl Database {
             if !is_shared {
                 file.write_all_at(pages.as_flattened(), offset as u64)?;
             }
-            begin_write_back(&file, offset..offset + STEP_BYTES);
+            begin_write_back(&file, offset..offset + SYNC_CHUNK_BYTES);
             if let Some(older) = offset.checked_sub(QUEUED_BYTES_MAX) {
-                end_write_back(&file, older..older + STEP_BYTES)?;
+                end_write_back(&file, older..older + SYNC_CHUNK_BYTES)?;
             }
         }
         file.sync_all()

@@ -1,15 +1,15 @@
-//! Builds a new database file beside the old one, for a copy that a replay of the log cannot repair.
+//! Builds a new database file to replace one that replaying the Raft log cannot repair.
 //!
-//! The old database does not change until the new file is complete, verified against the target position and synced. Then the
-//! old WAL is removed, the new file replaces the old one, and the journal starts anew, in this order. A crash in between leaves
-//! the old file without its WAL, or the new file with the old journal. The next open then finds an unidentified content or a
-//! state that the old journal lists, but never a wrong position. The rebuild is repeated.
+//! The old files stay untouched until the new file is complete, verified against the target checksum, and synced. Installing it
+//! removes the old WAL, renames the new file over the old one, and resets the positions journal, in this order. A crash between these
+//! steps is safe: the next open matches the pages' checksum against the old journal, so it finds either their true position or none.
+//! The rebuild is then repeated.
 
 use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::error::RebuildError;
-use crate::ffi::STEP_BYTES;
+use crate::ffi::SYNC_CHUNK_BYTES;
 use crate::files::hash::{PageHashes, page_hash};
 use crate::files::hash_file;
 use crate::files::open_directory::OpenDirectory;
@@ -27,7 +27,7 @@ pub struct Rebuild {
     target: Position,
     page_count: u32,
     file: DiskFile,
-    /// XOR of the hashes of the pages in the file, per last written image.
+    /// The XOR of `hashes`: the checksum of the pages written so far.
     checksum: StateChecksum,
     /// The hash of each page written; zero for one that is missing.
     hashes: Vec<u64>,
@@ -83,7 +83,7 @@ impl Rebuild {
         *hash = new;
         self.unsynced += PAGE_SIZE;
         // Sync in small steps, so that a sync of the Raft log on the same disk never waits behind much data.
-        if self.unsynced >= STEP_BYTES {
+        if self.unsynced >= SYNC_CHUNK_BYTES {
             self.unsynced = 0;
             self.file.sync_data().map_err(at("sync", &self.path))?;
         }
@@ -200,7 +200,7 @@ impl Prepared {
             files::close_in_background(old);
         }
         Journal::create(&self.directory, self.id, self.target)?;
-        files::unmark(&self.directory)?;
+        files::clear_damage_mark(&self.directory)?;
         PartialFile::discard(&self.directory);
         if let Some(hashes) = &self.hashes {
             hash_file::create(&self.directory, hashes.as_slice());

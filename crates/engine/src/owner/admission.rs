@@ -17,6 +17,6 @@ pub struct Growth {
 
 /// Accepts or refuses each transaction that the owner connection executes.
 pub trait Admission: Debug + Send + Sync {
-    /// A transaction that is refused has no effect.
+    /// Returns an error to refuse the transaction, which then has no effect.
     fn admit(&self, growth: Growth) -> Result<(), Failure>;
 }

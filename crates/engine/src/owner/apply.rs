@@ -25,15 +25,14 @@ impl Owner {
         };
         let changes: Vec<Change> = self.changes.drain(..count).collect();
         self.publish(last.header().next, &transactions, &changes)?;
-        self.sweep_tip();
+        self.prune_tip_hashes();
         self.check_fully()
     }
 
-    /// Drops the entries of the tip's hashes that the applied state has caught up with.
+    /// Prunes `tip`, the page hashes of pending transactions, after some of those were applied.
     ///
-    /// An entry must not be dropped just because the applied state has its value. Pending transactions may change the page and
-    /// then change it back.
-    fn sweep_tip(&mut self) {
+    /// It is rebuilt, not filtered by value, because pending transactions may change a page and then change it back.
+    fn prune_tip_hashes(&mut self) {
         if self.changes.is_empty() {
             self.tip.clear();
         } else if self.tip.changed_count() > self.tip_pages_next_sweep {
@@ -59,7 +58,7 @@ impl Owner {
         self.roll_back_open()?;
         let database = self.shared.id;
         let current = self
-            .acknowledged
+            .applied_position
             .ok_or(ApplyError::Storage(EngineError::Unidentified { database }))?;
         let count = self.lock()?.pending().len();
         if count > 0 {
@@ -125,35 +124,35 @@ impl Owner {
         Ok(changes)
     }
 
-    /// Repairs an unidentified database by writing a transaction's pages without checking its base. Returns the position once
-    /// the content matches it. Call it in order, from the first transaction after [`Owner::durable`].
+    /// Repairs a database whose position is unknown after a crash, by writing a transaction's pages without checking its base
+    /// position. Call it for each transaction after [`Owner::durable`], in order, until it returns a position. Then continue with
+    /// [`Owner::apply`].
     ///
-    /// The files may hold any state between the durable one and the end of the log. Replaying a transaction that they already
-    /// hold does no harm, because the later ones overwrite its pages again. From the files' own last transaction on, the
-    /// content matches the log. Once the database is identified this does nothing: continue with [`Owner::apply`].
+    /// The files may already contain some of these transactions. Rewriting them is harmless: once the replay reaches the last one
+    /// that the files had, all pages are correct again, and the checksum matches.
     pub fn replay(&mut self, transaction: &Transaction) -> Result<Option<Position>, EngineError> {
         self.check_poison()?;
         self.roll_back_open()?;
         // Skip files marked as damaged: they never get a position, and a few pages of a larger state would make them unopenable.
         let is_foreign = transaction.header().database != self.shared.id;
-        if self.acknowledged.is_some() || self.is_marked || is_foreign {
-            return Ok(self.acknowledged);
+        if self.applied_position.is_some() || self.has_damage_mark || is_foreign {
+            return Ok(self.applied_position);
         }
         let next = transaction.header().next;
         let change = Change::of(transaction);
         self.tip.advance(&self.shared.known.read().newest, &change);
         let fits = self.tip.checksum() == next.checksum;
         let position = fits.then_some(next);
-        self.journal_before(&next)?;
+        self.append_to_journal(&next)?;
         self.lock()?.invalidate();
         self.write(position, std::slice::from_ref(transaction), &[change])?;
         self.tip.clear();
         self.shared.publish_jump();
-        Ok(self.acknowledged)
+        Ok(self.applied_position)
     }
 
-    /// Lets applied pages stay in memory within `budget`, so that a page that changes often is written once. A crash loses
-    /// them, and so does closing without a checkpoint. So the caller needs a log of all that follows [`Owner::durable`].
+    /// Enables write-back caching: applied pages stay in memory, within `budget`, so a hot page is written to the WAL less often. A
+    /// crash, or closing without a checkpoint, loses them. So the caller must be able to replay everything after [`Owner::durable`].
     pub fn keep_dirty_pages(&mut self, budget: Pool) {
         self.dirty_budget = Some(budget);
     }
@@ -162,11 +161,14 @@ impl Owner {
     /// interactive transaction.
     pub fn write_dirty_pages(&mut self) -> Result<(), EngineError> {
         self.check_poison()?;
-        let Some(position) = self.acknowledged.filter(|_| self.shared.has_dirty_pages()) else {
+        let Some(position) = self
+            .applied_position
+            .filter(|_| self.shared.has_dirty_pages())
+        else {
             return Ok(());
         };
         self.roll_back_open()?;
-        self.journal_before(&position)?;
+        self.append_to_journal(&position)?;
         self.write(Some(position), &[], &[])
     }
 
@@ -179,24 +181,24 @@ impl Owner {
     ) -> Result<(), EngineError> {
         let shared = Arc::clone(&self.shared);
         let _applying = shared.applying.lock();
-        let Some(listeners) = shared.listening() else {
-            return self.keep_or_write(next, transactions, changes);
+        let Some(listeners) = shared.active_listeners() else {
+            return self.cache_or_write(next, transactions, changes);
         };
         // A catch-up delta merges many transactions, so listeners get no batch for it, only the new position.
         if !transactions.iter().any(is_delta) {
-            match self.batch(transactions).map(Arc::new) {
+            match self.listener_batch(transactions).map(Arc::new) {
                 Ok(batch) => listeners.iter().for_each(|it| it.applying(&batch)),
                 Err(error) => tracing::warn!(db = %shared.id, %error, "listeners miss an apply"),
             }
         }
-        let applied = self.keep_or_write(next, transactions, changes);
+        let applied = self.cache_or_write(next, transactions, changes);
         let position = shared.position();
         listeners.iter().for_each(|it| it.published(position));
         applied
     }
 
     /// Keeps the transactions' pages in memory as dirty pages if the budget allows, and otherwise writes them to the WAL.
-    fn keep_or_write(
+    fn cache_or_write(
         &mut self,
         next: Position,
         transactions: &[Transaction],
@@ -207,18 +209,18 @@ impl Owner {
             None => None,
         };
         let Some(dirty) = dirty else {
-            self.journal_before(&next)?;
+            self.append_to_journal(&next)?;
             return self.write(Some(next), transactions, changes);
         };
         self.shared.known.advance(changes);
         let pages = self.shared.known.read().newest.page_count();
-        self.acknowledged = Some(next);
+        self.applied_position = Some(next);
         self.shared
-            .record_dirty(self.wal_key, self.acknowledged, pages, dirty);
+            .record_dirty(self.wal_key, self.applied_position, pages, dirty);
         Ok(())
     }
 
-    fn journal_before(&mut self, next: &Position) -> Result<(), EngineError> {
+    fn append_to_journal(&mut self, next: &Position) -> Result<(), EngineError> {
         fail_point!("engine-before-journal");
         if let Err(error) = self.journal.append(next, &self.shared.options.budget) {
             return Err(self.poison(error));
@@ -239,18 +241,18 @@ impl Owner {
         self.shared.known.advance(changes);
         let before = std::mem::replace(&mut self.written, self.shared.known.version());
         let pages_after = self.shared.known.read().newest.page_count();
-        let injecting = self.shared.inject();
+        let changing_wal = self.shared.begin_wal_change();
         let written = self.lock()?.write(transactions, pages_after);
         let key = match written {
             Ok(key) => key,
             Err(code) => {
-                drop(injecting);
+                drop(changing_wal);
                 return Err(self.poison(EngineError::of_code("write to the WAL", code)));
             }
         };
         self.shared.record(key, position, pages_after);
-        drop(injecting);
-        self.acknowledged = position;
+        drop(changing_wal);
+        self.applied_position = position;
         if !self.wal_key.is_within(key) {
             self.backfill.copied = 0; // the WAL started over
             self.shared.known.forget_before(before);

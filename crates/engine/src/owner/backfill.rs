@@ -15,7 +15,7 @@ pub(super) struct BackfillState {
 }
 
 impl BackfillState {
-    /// Assumes that all frames were copied, since there is no record of it.
+    /// The state after opening. How many frames were checkpointed is unknown, so the upper bound is all of them.
     pub(super) fn after(key: WalKey) -> Self {
         Self {
             copied: key.frames(),
@@ -38,17 +38,16 @@ impl Owner {
     /// [`Copier::run`] to [`Owner::copied`]. Until then a checkpoint does nothing and reports `busy`.
     pub fn copier(&mut self) -> Option<Copier> {
         let is_free = self.poison.is_none() && !self.backfill.is_under_way();
-        if !is_free || self.frames_to_copy() == 0 || !self.may_copy() {
+        if !is_free || self.frames_to_copy() == 0 || !self.may_checkpoint() {
             return None;
         }
         // Ignore a failure: the owner's own checkpoint retries this, and reports it.
-        let hashes = self.hash_file.before_copy(self.wal_key).ok()?;
+        let hashes = self.hash_file.before_checkpoint(self.wal_key).ok()?;
         self.backfill.began = Some(self.wal_key);
         Some(Copier::new(self.shared.clone(), hashes))
     }
 
-    /// Records a background checkpoint's result. Returns whether it copied every frame, which fails if readers still needed the old
-    /// pages or it could not start.
+    /// Records a background checkpoint's result. Returns false if it could not start, or readers kept it from copying all frames.
     pub fn copied(&mut self, copied: CopyResult) -> Result<bool, EngineError> {
         let began = self.backfill.began.take();
         let counts = match copied.0 {

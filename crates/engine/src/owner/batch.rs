@@ -1,4 +1,4 @@
-//! Makes the batch that listeners get before an apply.
+//! Collects transactions and the old pages that they overwrite, for change listeners.
 
 use parking_lot::Mutex;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
@@ -8,12 +8,15 @@ use crate::error::EngineError;
 use crate::read::snapshot::Snapshot;
 use crate::state::listeners::{Batch, OldImages};
 
-/// A batch that replaces more pages holds a snapshot instead of copies.
+/// Up to this many overwritten pages are copied for listeners. Above it, they are read from a snapshot.
 const COPIED_PAGES_MAX: usize = (16 << 20) / PAGE_SIZE;
 
 impl Owner {
     /// Reads the applied pages that `transactions` will replace.
-    pub(super) fn batch(&mut self, transactions: &[Transaction]) -> Result<Batch, EngineError> {
+    pub(super) fn listener_batch(
+        &mut self,
+        transactions: &[Transaction],
+    ) -> Result<Batch, EngineError> {
         let base_page_count = self.shared.pages();
         let sizes = transactions.iter().map(|it| it.header().pages_after);
         let smallest = sizes.fold(base_page_count, u32::min);

@@ -17,7 +17,7 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 /// How hard a checkpoint tries. Reads continue in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointMode {
-    /// Copy what no reader needs in the WAL; never waits.
+    /// Copies as many frames as possible without waiting for readers.
     Passive,
     /// Copy everything and wait (`checkpoint_wait`) until no reader uses the WAL, so that the next
     /// transaction starts it over.
@@ -44,7 +44,7 @@ impl Owner {
         self.check_poison()?;
         self.roll_back_open()?;
         self.write_dirty_pages()?;
-        if self.backfill.is_under_way() || !self.may_copy() {
+        if self.backfill.is_under_way() || !self.may_checkpoint() {
             return Ok(CheckpointReport {
                 wal_frames: self.wal_frames(),
                 backfilled: self.backfill.copied,
@@ -53,7 +53,7 @@ impl Owner {
             });
         }
         self.connect()?;
-        let header = self.hash_file.before_copy(self.wal_key);
+        let header = self.hash_file.before_checkpoint(self.wal_key);
         if let Err(error) = header.and_then(|header| header.sync()) {
             return Err(self.poison(error));
         }
@@ -63,16 +63,16 @@ impl Owner {
             CheckpointMode::Restart => libsql_ffi::SQLITE_CHECKPOINT_RESTART,
             CheckpointMode::Truncate => libsql_ffi::SQLITE_CHECKPOINT_TRUNCATE,
         };
-        // A truncating checkpoint gives the WAL a new generation, visible before it is recorded.
-        let injecting = self.shared.inject();
+        // A truncating checkpoint changes the WAL's salt. The guard covers the time until the new salt's position is published.
+        let changing_wal = self.shared.begin_wal_change();
         let done = self.sql.connection().checkpoint(mode);
         let key = match self.lock()?.inner() {
             Ok(inner) => inner.key(),
-            Err(_) => return Err(self.shared.poisoned("the connection has no WAL")),
+            Err(_) => return Err(self.shared.poisoned_error("the connection has no WAL")),
         };
         let pages = self.shared.known.read().newest.page_count();
-        self.shared.record(key, self.acknowledged, pages);
-        drop(injecting);
+        self.shared.record(key, self.applied_position, pages);
+        drop(changing_wal);
         let (busy, counts) = match done {
             Ok(done) => done,
             Err(code) => {
@@ -100,7 +100,7 @@ impl Owner {
         if complete {
             self.store_hashes();
         }
-        let durable = self.acknowledged.filter(|_| complete);
+        let durable = self.applied_position.filter(|_| complete);
         if let Some(durable) = durable
             && let Err(error) = self.journal.rewrite(durable)
         {
@@ -115,9 +115,9 @@ impl Owner {
         })
     }
 
-    /// Whether a checkpoint may run: it needs disk space, and no unfinished replay, whose mix of states SQLite may not open.
-    pub(super) fn may_copy(&self) -> bool {
-        self.acknowledged.is_some() && self.preallocate_growth()
+    /// Whether a checkpoint may run. It needs disk space, and a known position: SQLite may reject a half-replayed file.
+    pub(super) fn may_checkpoint(&self) -> bool {
+        self.applied_position.is_some() && self.preallocate_growth()
     }
 
     /// Preallocates the database file's growth, because a failed checkpoint leaves the file between two states. Returns false if the
@@ -145,8 +145,9 @@ impl Owner {
 
     /// Updates the hash file. Call this when the database file has all WAL frames and is synced.
     pub(super) fn store_hashes(&mut self) {
-        if self.acknowledged.is_some() && !self.shared.is_damaged() {
-            self.hash_file.after_copy(&self.shared.known, self.written);
+        if self.applied_position.is_some() && !self.shared.is_damaged() {
+            self.hash_file
+                .after_checkpoint(&self.shared.known, self.written);
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The owner's connection, which may close between two transactions.
+//! Opens the owner's SQLite connection on demand, and closes it between transactions to save memory.
 //!
-//! A node has more open databases than it has memory for connections. All that must last is outside the connection: pending
-//! transactions and dirty pages are in the overlay, and the index of the WAL is among the database's files. Closing writes and
-//! syncs nothing. So the next connection sees exactly what the last one saw.
+//! A node cannot afford a connection for each open database. Closing one loses no state and needs no write or sync, because
+//! uncommitted transactions, dirty pages and the WAL index are all kept outside the connection.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -88,8 +87,7 @@ impl Owner {
         let wait = self.shared.options.checkpoint_wait;
         let connection = self.shared.connect(self.wal.clone(), wait);
         let connection = connection.map_err(|code| EngineError::of_code("open", code))?;
-        // The first transaction opens the WAL. Transactions must also be applied to content that SQLite cannot read, because it
-        // is damaged or in the middle of a replay.
+        // Run a read to open the WAL. Tolerate corruption: pages must also be writable to a damaged or half-replayed file.
         if let Err(code) = connection.run_internal(c"PRAGMA user_version") {
             let is_corrupt = matches!(code.primary(), Code::CORRUPT | Code::NOTADB);
             if self.lock()?.inner().is_err() || !(is_corrupt || self.shared.is_damaged()) {

@@ -1,8 +1,8 @@
 //! Runs the long part of a checkpoint on another thread.
 //!
-//! A checkpoint syncs the WAL, copies its pages to the database file and syncs that. For some megabytes this takes tens to
-//! hundreds of milliseconds, in which the owner could not write. So a [`Copier`] does it first, on its own thread and
-//! connection. [`Owner::checkpoint`] then copies only what was written meanwhile.
+//! A checkpoint syncs the WAL, copies its pages to the database file and syncs that. For some megabytes this takes tens to hundreds
+//! of milliseconds, which would block the owner, the database's only writing connection. So a [`Copier`] does it first, on its own
+//! thread and connection. [`Owner::checkpoint`] then copies only what was written meanwhile.
 //!
 //! # What is on disk when
 //!
@@ -14,13 +14,13 @@
 //! The frames stay in the WAL, which recovery uses after a crash. Only the owner's own checkpoint advances [`Owner::durable`]
 //! and rewrites the journal. It syncs both files again, but little is left to write by then.
 //!
-//! # Why it may run beside commits
+//! # Avoiding SQLite's WAL-reset bug
 //!
-//! SQLite allows that, but has one bug there (fixed in 3.51.3, not in libSQL's version). If a checkpoint finds the WAL fully
-//! copied just before a commit starts the WAL over, it mistakes the new frames for the old ones and loses pages. The WAL starts
-//! over only when it is fully copied, and only checkpoints copy it. So [`Owner::copier`] returns a copier only while a frame is
-//! left to copy, and no other checkpoint runs until it ends. The WAL thus cannot start over before the copier has written its
-//! last page.
+//! A checkpoint that runs concurrently with commits can hit a SQLite bug (fixed in 3.51.3, not in libSQL's version). If a checkpoint
+//! finds the WAL fully copied just before a commit starts the WAL over, it mistakes the new frames for the old ones and loses pages.
+//! The WAL starts over only when it is fully copied, and only checkpoints copy it. So [`Owner::copier`] returns a copier only while a
+//! frame is left to copy, and no other checkpoint runs until it ends. The WAL thus cannot start over before the copier has written
+//! its last page.
 //!
 //! [`Owner::checkpoint`]: crate::Owner::checkpoint
 //! [`Owner::copier`]: crate::Owner::copier
@@ -65,7 +65,9 @@ impl Copier {
     /// Copies the frames, and blocks until the disk has them.
     pub fn run(self) -> CopyResult {
         let copied = catch_unwind(AssertUnwindSafe(|| self.copy()));
-        CopyResult(copied.unwrap_or_else(|_| Err(self.shared.poisoned("a panic beside the owner"))))
+        CopyResult(
+            copied.unwrap_or_else(|_| Err(self.shared.poisoned_error("a panic beside the owner"))),
+        )
     }
 
     /// Runs the checkpoint. Returns `None` if it could not start, in which case nothing has changed.

@@ -4,11 +4,11 @@
 //! begin -> run_in_transaction, … -> commit_transaction or roll_back
 //! ```
 //!
-//! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and
-//! in the overlay until [`Owner::commit_transaction`] makes an ordinary record of them. A crash before that leaves nothing behind.
+//! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and in
+//! the overlay until [`Owner::commit_transaction`] encodes them for replication. A crash before that leaves nothing behind.
 //!
-//! Any other change of the files first rolls the transaction back, because its base would be outdated and its locks would be in
-//! the way. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
+//! Any other write, apply or checkpoint rolls the open transaction back, because it needs that transaction's locks and may outdate
+//! its snapshot. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Owner {
     /// Begins an interactive transaction on the newest state, including pending transactions.
     pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
         self.roll_back_open()?;
-        let base = self.ready_to_write()?;
+        let base = self.prepare_write()?;
         let loaded = self.sql.load_schema();
         let begun = loaded.and_then(|()| self.sql.begin_write().map_err(RunError::Storage));
         if begun.is_err() {

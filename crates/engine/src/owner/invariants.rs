@@ -1,11 +1,11 @@
 //! Checks the invariants that hold between any two calls of an owner.
 //!
-//! Several of its fields describe the same state, and each answer to a client relies on one of them:
+//! The owner tracks its *pending* transactions (executed but not yet applied) in several fields, which must agree:
 //!
 //! - Each pending transaction has one entry in `changes`.
 //! - The first pending transaction begins at the applied position, and each other one where the one before it ends.
 //! - Readers see the applied position, and so no pending transaction.
-//! - The page hashes give the checksum of the applied position, and with all changes that of the tip.
+//! - The page hashes give the checksum of the applied position, and after adding `changes`, the checksum of the last pending transaction.
 //!
 //! The first and last positions are always checked. The other checks take time that grows with the database, so only builds
 //! with debug assertions run them.
@@ -17,26 +17,26 @@ impl Owner {
     /// Closes the database to writes if the owner's fields contradict each other. The files remain valid.
     pub(super) fn check(&mut self) -> Result<(), EngineError> {
         debug_assert!(
-            (self.shared.position()).is_none_or(|seen| Some(seen) == self.acknowledged),
+            (self.shared.position()).is_none_or(|seen| Some(seen) == self.applied_position),
             "readers see {:?}, and {:?} is applied",
             self.shared.position(),
-            self.acknowledged
+            self.applied_position
         );
-        let contradiction = self.contradiction()?;
+        let contradiction = self.find_violation()?;
         match contradiction {
             None => Ok(()),
-            Some(reason) => Err(self.poison(self.shared.poisoned(&reason))),
+            Some(reason) => Err(self.poison(self.shared.poisoned_error(&reason))),
         }
     }
 
     /// Like `check`, plus the slow checks in debug builds. It runs after an apply or a discard.
     pub(super) fn check_fully(&mut self) -> Result<(), EngineError> {
         if cfg!(debug_assertions)
-            && let Some(acknowledged) = self.acknowledged
+            && let Some(applied_position) = self.applied_position
         {
             assert_eq!(
                 self.shared.known.read().newest.checksum(),
-                acknowledged.checksum
+                applied_position.checksum
             );
             let wal = self.lock()?;
             let later = wal.pending().iter().skip(1);
@@ -47,8 +47,8 @@ impl Owner {
         self.check()
     }
 
-    fn contradiction(&self) -> Result<Option<String>, EngineError> {
-        let Some(acknowledged) = self.acknowledged else {
+    fn find_violation(&self) -> Result<Option<String>, EngineError> {
+        let Some(applied_position) = self.applied_position else {
             return Ok(None);
         };
         let wal = self.lock()?;
@@ -60,13 +60,13 @@ impl Owner {
             )));
         }
         let begin = pending.front().map(|first| first.header().base);
-        if let Some(base) = begin.filter(|base| *base != acknowledged) {
+        if let Some(base) = begin.filter(|base| *base != applied_position) {
             return Ok(Some(format!(
-                "what awaits acknowledgement begins at {base}, readers see {acknowledged}"
+                "what awaits acknowledgement begins at {base}, readers see {applied_position}"
             )));
         }
         let end = pending.back().map(|last| last.header().next);
-        let (tip, computed) = (end.unwrap_or(acknowledged), self.tip.checksum());
+        let (tip, computed) = (end.unwrap_or(applied_position), self.tip.checksum());
         if computed != tip.checksum {
             return Ok(Some(format!(
                 "the tip is {tip}, its hashes give {computed}"

@@ -19,7 +19,7 @@ use crate::state::shared::Shared;
 /// Hashing logs its progress this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The clock is read once in this many pages, which take some milliseconds.
-const STRIDE_PAGES: u32 = 1024;
+const CLOCK_CHECK_PAGES: u32 = 1024;
 
 pub(super) enum HashOutcome {
     /// All page hashes, their WAL snapshot, and the hash file if they were loaded from it.
@@ -50,13 +50,13 @@ fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<HashOutcome, C
         tracing::debug!(database = %shared.id, pages, "the stored page hashes fit");
         return Ok(HashOutcome::All(hashes, key, Some(file)));
     }
-    let mut hashes = PageHashes::room_for(pages);
+    let mut hashes = PageHashes::with_page_capacity(pages);
     let mut image = [0; PAGE_SIZE];
     let mut logged_at = Instant::now();
     for page in (1..=pages).map(PageNo) {
         inner.read_page(page, &mut image)?;
         hashes.push(page_hash(page, &image));
-        if page.0 % STRIDE_PAGES == 0 && logged_at.elapsed() >= PROGRESS_INTERVAL {
+        if page.0 % CLOCK_CHECK_PAGES == 0 && logged_at.elapsed() >= PROGRESS_INTERVAL {
             logged_at = Instant::now();
             let (files, hashed) = (inner.path(), page.0);
             tracing::info!(
@@ -112,7 +112,7 @@ pub(super) fn identify(
     let checksum = hashes.checksum();
     let (journal, entries) = match Journal::open(&shared.path, shared.id)? {
         Some(OpenedJournal { journal, entries }) => (journal, entries),
-        // The database is new or has lost its journal, so a replay needs the whole log.
+        // The database is new or has lost its journal, so a replay needs the whole Raft log.
         None => {
             let genesis = genesis::position();
             (

@@ -1,22 +1,23 @@
-//! The owner's virtual WAL. It keeps what SQLite commits in memory until the cell has committed it too.
+//! The *overlay*: a virtual WAL that holds SQLite's commits in memory until Raft has committed them too.
 //!
-//! ```text
-//! pages SQLite writes -> current -> sealed -> pending -> dirty -> libSQL's own WAL
-//!                        spills,    COMMIT    the owner  applied  one merged WAL transaction
-//!                        savepoints           made a record
-//! ```
+//! A written page passes through these stages:
 //!
-//! The owner's connection reads from all stages, newest first. Other connections see only the last two. Nothing uncommitted
-//! reaches the file, so SQLite's bug with unchecksummed frames after a spill and `ROLLBACK TO` cannot happen here.
+//! 1. `current`: the running transaction.
+//! 2. `sealed`: committed by SQLite, but not yet encoded for replication.
+//! 3. `pending`: encoded, and waiting for Raft.
+//! 4. `dirty`: committed by Raft and applied, but still in memory.
+//! 5. The real WAL.
+//!
+//! The writing connection reads from all stages, newest first. Readers see only the last two. As only commits reach the real WAL,
+//! SQLite's bug with unchecksummed frames after a cache spill and `ROLLBACK TO` cannot occur.
 //!
 //! Invariants:
 //!
 //! * `latest` maps a page to its newest image in `pending`. Any other page is newest in `dirty`, or else in the files.
 //! * `written` maps a page to its newest image in `current`. A rollback must report these pages to SQLite.
-//! * `ROLLBACK TO` may need the images of `current` below `fixed` again, so they are never replaced.
+//! * The first `savepoint_len` images of `current` are never overwritten, because `ROLLBACK TO` may need them.
 //!
-//! A transaction is kept in memory up to [`IN_MEMORY_MAX`], and in an unnamed file beyond that. It moves there earlier if the
-//! node's budget has no room for it.
+//! A transaction moves to a temporary file when it exceeds [`IN_MEMORY_MAX`] or the node's memory budget.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -33,8 +34,8 @@ use crate::sabotage;
 use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::{KnownHashes, Version};
 
-/// A frame number with this bit names a page in the overlay. Without it, it is the number of a page in the files. SQLite thus
-/// never reads the database file itself, and each page can be compared with its known hash.
+/// A flag in the frame numbers given to SQLite: the page is in the overlay. Any other page gets its page number as its frame number.
+/// SQLite thus reads every page through this WAL, which can verify its hash.
 const OVERLAY: u32 = 1 << 31;
 /// Set with `OVERLAY` if the frame number's other bits index the running transaction, instead of being a page number.
 const CURRENT: u32 = 1 << 30;
@@ -78,14 +79,14 @@ pub(crate) struct Overlay {
     latest: HashMap<PageNo, PageLocation>,
     /// Bytes of `pending`.
     bytes: usize,
-    /// The memory of `pending`, `sealed` and `current`, as far as large transactions have reserved it.
+    /// The budget charged for `pending`, `sealed` and `current`. Only large transactions are charged.
     memory: Reservation,
     /// Pages of the running transaction.
     current: Option<TransactionBuilder>,
     written: HashMap<PageNo, usize>,
     /// For each image of `current`, the earlier image of the same page that it supersedes.
     superseded: Vec<Option<usize>>,
-    fixed: usize,
+    savepoint_len: usize,
     /// A transaction that SQLite has committed and that has no record yet, with the database's page count after it.
     sealed: Option<(TransactionBuilder, u32)>,
     /// The connection's page cache is outdated.
@@ -111,7 +112,7 @@ impl Overlay {
             current: None,
             written: HashMap::new(),
             superseded: Vec::new(),
-            fixed: 0,
+            savepoint_len: 0,
             sealed: None,
             stale: false,
             too_large: None,
@@ -152,8 +153,8 @@ impl Overlay {
         self.pages_bytes_max = pages_bytes_max(record_bytes_max);
     }
 
-    /// The size limit of a running transaction. One that spills between savepoints has several images of a page, until
-    /// [`Overlay::release_savepoints`] drops the older ones.
+    /// The size limit of a running transaction. It is twice the final limit, because savepoints keep old versions of pages until
+    /// [`Overlay::release_savepoints`] drops them.
     fn current_bytes_max(&self) -> usize {
         2 * self.pages_bytes_max
     }
@@ -209,7 +210,7 @@ impl Overlay {
     /// Drops superseded page images, which a file of many statements would pile up. Call it between statements, when none of
     /// SQLite's statement savepoints is open.
     pub(crate) fn release_savepoints(&mut self) {
-        self.fixed = 0;
+        self.savepoint_len = 0;
         let Some(current) = &mut self.current else {
             return;
         };
@@ -343,7 +344,7 @@ impl Overlay {
                 return Err(self.refuse(current.byte_count()));
             }
             let older = self.written.get(&page).copied();
-            if let Some(index) = older.filter(|index| !commit && *index >= self.fixed) {
+            if let Some(index) = older.filter(|index| !commit && *index >= self.savepoint_len) {
                 (current.replace(index, image)).map_err(|error| spill_error(&error))?;
                 continue;
             }
@@ -358,11 +359,11 @@ impl Overlay {
         Ok(())
     }
 
-    fn forget_current(&mut self) {
+    fn clear_current(&mut self) {
         self.current = None;
         self.written.clear();
         self.superseded.clear();
-        self.fixed = 0;
+        self.savepoint_len = 0;
     }
 }
 
@@ -402,10 +403,10 @@ impl VirtualWal for Overlay {
         Ok(mem::take(&mut self.stale) || changed)
     }
 
-    /// Every transaction ends here. SQLite calls `undo` for a rollback, except after a refused spill. Without this, the pages
-    /// of such a transaction would become part of the next one.
+    /// Also drops the running transaction's pages. SQLite skips `undo` after a failed cache spill, and the pages would otherwise leak
+    /// into the next transaction.
     fn end_read(&mut self) {
-        self.forget_current();
+        self.clear_current();
         self.release_memory();
         if let Ok(inner) = self.inner() {
             inner.end_read();
@@ -473,23 +474,23 @@ impl VirtualWal for Overlay {
         if current.byte_count() > self.pages_bytes_max {
             return Err(self.refuse(current.byte_count()));
         }
-        self.forget_current();
+        self.clear_current();
         self.sealed = Some((current, pages_after));
         Ok(())
     }
 
     fn undo(&mut self) -> Vec<PageNo> {
         let pages = self.written.keys().copied().collect();
-        self.forget_current();
+        self.clear_current();
         pages
     }
 
     fn savepoint(&mut self) -> u32 {
-        self.fixed = self
+        self.savepoint_len = self
             .current
             .as_ref()
             .map_or(0, TransactionBuilder::image_count);
-        u32::try_from(self.fixed).expect("bounded by current_bytes_max")
+        u32::try_from(self.savepoint_len).expect("bounded by current_bytes_max")
     }
 
     fn savepoint_undo(&mut self, mark: u32) -> Result<(), Code> {
@@ -504,7 +505,7 @@ impl VirtualWal for Overlay {
             }
             current.truncate(mark);
         }
-        self.fixed = self.fixed.min(mark);
+        self.savepoint_len = self.savepoint_len.min(mark);
         Ok(())
     }
 

@@ -1,17 +1,14 @@
-//! Restores a past state by means of one more transaction.
+//! Restores a database to a past state, by writing the pages that differ as a new transaction.
 //!
-//! The transaction holds the pages in which the past state differs from the tip. It is committed, shipped and discarded like
-//! any other. Each page is checked against the past state's hashes, which gave the checksum of its position.
+//! The transaction is replicated like any other. Each restored page is verified against the past state's page hashes.
 //!
-//! # The schema's version
+//! # The schema version
 //!
-//! A connection caches the schema until the schema's version, a number in page 1, changes. If a restore lowered that number, a
-//! different schema could reach it again, and a connection that was idle meanwhile would keep the wrong one. So the number
-//! never goes back. If the past version differs from the present one, the restored page 1 gets the present one plus one, as in
-//! SQLite's own backup. Only these four bytes may differ from the past state.
+//! A connection reloads its schema only when the schema version in page 1 changes. If a restore lowered that version, a different
+//! schema could later reuse the number, and an idle connection would keep a stale schema. So if the past version differs from the
+//! current one, the restore writes the current version plus one, as SQLite's backup API does. All other bytes are restored exactly.
 //!
-//! No connection has cached a schema of a database that was never written. So its first transaction, such as that of a branch,
-//! restores the past state exactly.
+//! A database that was never written, such as a new branch, has no cached schemas. There the version is restored exactly too.
 
 use std::io;
 use std::ops::Range;
@@ -35,9 +32,9 @@ impl Owner {
     /// The only page of a database that was never written.
     pub const EMPTY_PAGE: &'static [u8; PAGE_SIZE] = &genesis::PAGE;
 
-    /// Restores a past state as a pending transaction on the tip, like one of [`Owner::execute`]. `hashes` has the hash of each
-    /// past page, page 1 first, and `read` reads such a page. `answer` is recorded with the transaction. Returns `None` if the
-    /// database is in that state already.
+    /// Builds a transaction that restores a past state. Like one from [`Owner::execute`], it must then be committed. `hashes` are the
+    /// past state's page hashes, page 1 first, and `read` fetches its pages. `answer` is the response to store with the transaction.
+    /// Returns `None` if the database already has that state.
     pub fn restore(
         &mut self,
         hashes: &[u64],
@@ -46,7 +43,7 @@ impl Owner {
         answer: &[u8],
     ) -> Result<Option<Transaction>, ExecuteError> {
         self.roll_back_open()?;
-        let base = self.ready_to_write()?;
+        let base = self.prepare_write()?;
         let numbered = (1..).map(PageNo).zip(hashes);
         let known = self.shared.known.read();
         let mut differing: Vec<_> = numbered

@@ -1,8 +1,7 @@
-//! Runs files of SQL under [`Rules::Script`]. It handles what dumps contain and requests may not, and locates errors in the
-//! file.
+//! Runs files of SQL under [`Rules::Script`]. It supports statements that SQLite dumps use but ordinary requests may not, and adds
+//! line numbers to errors.
 //!
-//! A dump has a virtual table as a row of the schema, and the tables in which it keeps its content as ordinary ones,
-//! before or after it:
+//! A dump inserts a virtual table directly into `sqlite_schema`, and creates its shadow tables as ordinary tables:
 //!
 //! ```text
 //! PRAGMA writable_schema=ON;
@@ -14,8 +13,8 @@
 //! Since SQLite 3.51 a dump also creates `sqlite_sequence`, the table of AUTOINCREMENT's counters, which other SQL may not
 //! create.
 //!
-//! The file never writes to the schema itself. Such a row is removed from the text, and [`virtual_tables`] creates it after all
-//! other statements have run. Until then its shadow tables are ordinary tables.
+//! Imported SQL is not trusted to write `sqlite_schema`. So those INSERTs are removed from the text, and [`virtual_tables`] validates
+//! and creates the virtual tables after all other statements have run.
 
 mod fts5;
 mod statements;
@@ -51,7 +50,7 @@ const CREATE_SEQUENCE: [&CStr; 2] = [
 const NO_OP: &str = "PRAGMA none";
 
 /// How many characters of a failed statement the error message shows.
-const SHOWN_MAX: usize = 80;
+const EXCERPT_CHARS_MAX: usize = 80;
 
 /// The SQL of a request.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +98,7 @@ impl<'s> Script<'s> {
         if rules == Rules::Script {
             for (index, text) in given.texts().enumerate() {
                 if text.sql.contains(SCHEMA_INSERT) || text.sql.contains(SEQUENCE_SQL) {
-                    script.take_rows(index, text.sql)?;
+                    script.remove_schema_inserts(index, text.sql)?;
                 }
             }
         }
@@ -107,7 +106,7 @@ impl<'s> Script<'s> {
     }
 
     /// Replaces the schema inserts in one SQL string with no-ops, so that all other statements keep their offset and index.
-    fn take_rows(&mut self, index: usize, sql: &str) -> io::Result<()> {
+    fn remove_schema_inserts(&mut self, index: usize, sql: &str) -> io::Result<()> {
         let mut rows: Vec<Range<usize>> = Vec::new();
         let earlier = self.given.texts().take(index);
         let earlier: usize = earlier.map(|text| Statements::new(text.sql).count()).sum();
@@ -208,7 +207,7 @@ impl<'s> Script<'s> {
             && error.text.is_some()
             && let Some(Located { line, statement }) = locate(self.given.texts(), error.statement)
         {
-            let shown = statement.chars().take(SHOWN_MAX);
+            let shown = statement.chars().take(EXCERPT_CHARS_MAX);
             let shown: String = shown
                 .map(|one| if one.is_control() { ' ' } else { one })
                 .collect();

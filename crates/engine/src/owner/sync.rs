@@ -1,12 +1,12 @@
-//! Makes the applied state durable in the WAL, while readers keep a checkpoint from copying it.
+//! Makes applied transactions durable by syncing the WAL, for when long reads block a checkpoint.
 //!
-//! Opening a database recovers the WAL's frames, and finds their state in the journal. So once both files and their names
-//! are synced, that state needs no log:
+//! Once the WAL, the positions journal and their directory are synced, recovery no longer needs the Raft log up to that position:
 //!
-//! - The frames stay until the WAL starts over, and before that a checkpoint has synced them into the database file.
-//! - A checkpoint that tears the database file has only written pages that the WAL has too.
-//! - A power loss may keep later frames without their journal entries. The log still has those transactions.
-//! - Damage to a frame ends the WAL early, at a state before the one that the caller recorded. The caller must compare them.
+//! - The WAL restarts only after a checkpoint has synced its frames into the database file.
+//! - Pages torn by an interrupted checkpoint are still in the WAL.
+//! - Later frames may survive a power loss without their journal entries, but the Raft log still has those transactions.
+//!
+//! A corrupt frame makes WAL recovery stop early. So after reopening, the caller must check that the synced position was reached.
 
 use tidemark_protocol::Position;
 
@@ -16,11 +16,11 @@ use crate::ffi::write_back;
 use crate::files::{POSITIONS, WAL, at};
 
 impl Owner {
-    /// Returns the position that now survives a power loss. That is the applied one, unless the copy is damaged or
-    /// unidentified: the log may yet repair it. [`Owner::durable`] does not change.
+    /// Syncs the WAL, and returns the applied position, which now survives a power loss. A database that is damaged or has no known
+    /// position still needs the Raft log for repair, so the result is then [`Owner::durable`], which this call never advances.
     pub fn sync_wal(&mut self) -> Result<Position, EngineError> {
         self.check_poison()?;
-        let applied = self.acknowledged.filter(|_| !self.shared.is_damaged());
+        let applied = self.applied_position.filter(|_| !self.shared.is_damaged());
         let Some(applied) = applied.filter(|applied| *applied != self.durable()) else {
             return Ok(self.durable());
         };

@@ -1,7 +1,7 @@
-//! Lets readers query a state that has no database file, such as a past one.
+//! Lets readers query pages that are not in a database file, such as the past state from which a new branch starts.
 //!
-//! The database's files hold the empty state. Its readers take every page from the view instead, and report the view's
-//! position. The owner and [`crate::Snapshot`] see the files as they are.
+//! While the database's own files are empty, read connections take their pages and position from this view. The writing connection
+//! and [`crate::Snapshot`] still see the empty files.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,10 +1,8 @@
-//! A read transaction that stays open from one call to the next.
+//! A client's read-only transaction that spans several requests.
 //!
-//! It has its own reader and sees the snapshot of its first statement. The owner keeps writing, but the WAL cannot start over
-//! until the transaction ends.
+//! It keeps one read connection, on the snapshot of its first statement. Writes continue, but the WAL cannot restart until it ends.
 //!
-//! If the client then wants to write, the owner begins a transaction on the same state and first repeats the savepoints that
-//! were set here ([`PinnedRead::savepoints`]).
+//! If the client then writes, the transaction moves to the writing connection, which first replays [`PinnedRead::savepoints`].
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,7 +18,7 @@ use crate::read::read_queue::ReadPermit;
 use crate::read::readers::Reader;
 use crate::sql::run_control::Control;
 
-/// At most this many savepoint statements are kept for repeating. The owner runs all later statements.
+/// The most savepoint statements kept for replay. After that, the transaction moves to the writing connection.
 const SAVEPOINTS_MAX: usize = 1000;
 
 #[derive(Debug)]
@@ -37,8 +35,8 @@ impl PinnedRead {
         let mut reader = database.readers.detach(database.shared())?;
         let failed = |error| read_error(error, database.shared(), &Control::until(Instant::now()));
         reader.sql.load_schema().map_err(failed)?;
-        reader.forget();
-        reader.sql.take_savepoint();
+        reader.clear_snapshot();
+        reader.sql.take_savepoint_flag();
         reader.sql.begin_read()?;
         Ok(Self {
             reader: Some(reader),
@@ -102,7 +100,7 @@ impl PinnedRead {
         let shared = self.database.shared();
 
         let (Some(reader), Some(newest)) = (&mut self.reader, shared.position()) else {
-            return Err(shared.unreadable());
+            return Err(shared.damaged_error());
         };
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(ReadError::NotReadOnly { statement: 0 });
@@ -117,7 +115,7 @@ impl PinnedRead {
         };
         let ran = run_on(reader, shared, permit, statements, (control, true), sink);
         reader.sql.connection().reserve_or_empty_cache();
-        let has_set = reader.sql.take_savepoint();
+        let has_set = reader.sql.take_savepoint_flag();
         match ran {
             Ok(()) => {
                 self.has_answered = true;

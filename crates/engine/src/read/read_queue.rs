@@ -1,19 +1,13 @@
-//! Queues the reads that take too long for the thread that received them.
+//! Admission control for reads that are too slow to run inline on a Tokio worker.
 //!
-//! Such a read needs a permit to run on a SQL thread. There are two kinds of permits, so that long reads do not starve those that
-//! take a few milliseconds:
+//! Such a read needs a permit to run on the SQL thread pool. Two kinds of permits keep long reads from starving short ones:
 //!
-//! 1. With a *lasting* permit, a read runs until it ends, sharing the CPU in [turns](super::time_slices). Usually one is free.
-//! 2. If none is free, a *brief* permit lets the read run for [`BRIEF`], which is enough for most. A read is not tried this way
-//!    if one of SQLite's steps may take longer, because a step cannot be interrupted.
-//! 3. A read that has not finished then waits for a lasting permit and starts over.
+//! 1. A *lasting* permit lets a read run to completion, in [turns](super::time_slices) with other long statements.
+//! 2. If none is free, a *brief* permit lets it run for [`BRIEF_TIMEOUT`]. This is skipped if one uninterruptible SQLite step may take longer.
+//! 3. If the read does not finish in that time, it waits for a lasting permit and restarts.
 //!
-//! A database has one permit fewer than readers. The last reader serves the reads that run on the thread that received them.
-//! The whole node has fewer permits than SQL threads, because writes need those too.
-//!
-//! When the node is near its limit of concurrent requests, a read that would wait for others of its own database is refused.
-//!
-//! If the caller drops the future, the read stops, even in the middle of a statement.
+//! The permits leave one read connection per database for inline reads, and some SQL threads for writes. When the node is near its
+//! limit of concurrent requests, a read is refused if its database has no lasting permit free. Dropping the future cancels the read.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,16 +20,16 @@ use tidemark_host::{Threads, on_thread};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
 
-use super::time_slices::Turns;
+use super::time_slices::CpuQueues;
 use crate::database::Database;
 use crate::error::ReadError;
 
 /// How long a read may run with a brief permit.
-const BRIEF: Duration = Duration::from_millis(100);
-/// A read with a brief permit gets at least this much CPU time. On a busy machine, it would otherwise count as long.
+const BRIEF_TIMEOUT: Duration = Duration::from_millis(100);
+/// A read with a brief permit is not stopped before it has used this much CPU time, in case it was descheduled.
 const CPU_TIME_MIN: Duration = Duration::from_millis(40);
 /// The hard time limit for a read with a brief permit, even if it only waits for the disk.
-const BRIEF_MAX: Duration = Duration::from_secs(1);
+const BRIEF_HARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// One in this many readers of a database serves brief permits.
 const READERS_PER_BRIEF: usize = 4;
 
@@ -43,7 +37,7 @@ const READERS_PER_BRIEF: usize = 4;
 pub(crate) struct ReadQueue {
     lasting: Arc<Semaphore>,
     brief: Arc<Semaphore>,
-    turns: Turns,
+    turns: CpuQueues,
 }
 
 /// Permission for a read to run on a SQL thread.
@@ -55,8 +49,8 @@ pub struct ReadPermit {
     pub(crate) is_brief: bool,
     pub(crate) cancellation: Cancellation,
     /// Shares the CPU with other long statements. `None` for a brief permit, whose read never pauses.
-    pub(crate) turns: Option<Turns>,
-    _slots: Slots,
+    pub(crate) turns: Option<CpuQueues>,
+    _permits: HeldPermits,
 }
 
 /// Decides whether a read must stop before its deadline.
@@ -86,7 +80,7 @@ impl Cancellation {
 
 /// A read's database and node permits. They are held until it has really stopped, even if its caller is gone.
 #[derive(Debug)]
-pub(super) struct Slots {
+pub(super) struct HeldPermits {
     _of_database: OwnedSemaphorePermit,
     _of_node: Permit,
 }
@@ -102,7 +96,7 @@ impl Drop for CancelOnDrop {
 }
 
 impl ReadQueue {
-    pub(crate) fn new(readers_max: usize, turns: Turns) -> Self {
+    pub(crate) fn new(readers_max: usize, turns: CpuQueues) -> Self {
         let brief = (readers_max / READERS_PER_BRIEF).max(1);
         let lasting = readers_max.saturating_sub(brief + 1).max(1);
         Self {
@@ -113,15 +107,15 @@ impl ReadQueue {
     }
 }
 
-pub(super) async fn acquire(of_database: &Arc<Semaphore>, of_node: &WaitingPool) -> Slots {
+pub(super) async fn acquire(of_database: &Arc<Semaphore>, of_node: &WaitingPool) -> HeldPermits {
     let never = "no permit is ever closed";
-    Slots {
+    HeldPermits {
         _of_database: Arc::clone(of_database).acquire_owned().await.expect(never),
         _of_node: of_node.reserve(1).await,
     }
 }
 
-/// Runs a read with a brief permit, which comes with the request's deadline.
+/// Runs `read` with the short time limits of a brief permit, or until the request's deadline if that is earlier.
 fn read_briefly<T>(
     mut permit: ReadPermit,
     read: &mut impl FnMut(&ReadPermit) -> Result<T, ReadError>,
@@ -130,14 +124,15 @@ fn read_briefly<T>(
         Instant::now(),
         thread_time().map(|done| done + CPU_TIME_MIN),
     );
-    permit.until = permit.until.min(now + BRIEF_MAX);
-    permit.cancellation.brief_until = Some((now + BRIEF, enough));
+    permit.until = permit.until.min(now + BRIEF_HARD_TIMEOUT);
+    permit.cancellation.brief_until = Some((now + BRIEF_TIMEOUT, enough));
     read(&permit)
 }
 
 impl Database {
-    /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. It may run again. The read
-    /// stops at the deadline, or when the future is dropped. Returns `None` if it panicked or the threads have shut down.
+    /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. `read` is called again if a first,
+    /// time-limited attempt does not finish. The read stops at the deadline, or when the future is dropped. Returns `None` if it
+    /// panicked or the threads have shut down.
     pub async fn queue_read<T, R>(
         &self,
         threads: &dyn Threads,
@@ -162,11 +157,11 @@ impl Database {
                 caller_gone: Arc::clone(&caller.0),
                 brief_until: None,
             },
-            _slots: permit,
+            _permits: permit,
         };
         let budget = self.budget();
         let readers_max = self.shared().options.readers_max;
-        if budget.is_short_of_requests() && lasting.available_permits() == 0 {
+        if budget.is_near_request_limit() && lasting.available_permits() == 0 {
             return Some(Err(ReadError::Busy { readers_max }));
         }
         // The read keeps its place in this queue while it is tried with a brief permit.

@@ -1,9 +1,9 @@
-//! The readers' WAL: libSQL's own, wrapped to learn the position of each snapshot and to refuse writes.
+//! The virtual WAL of read connections. It wraps libSQL's WAL to find each snapshot's position, verify pages and refuse writes.
 //!
-//! It reports every page as present, in the frame of the same number. So SQLite never reads the database file itself, and each page
-//! is compared with its known hash ([`crate::state::known_hashes`]).
+//! It claims that every page is in the WAL, using the page number as the frame number. So all page reads pass through here, and are
+//! checked against their expected hashes ([`crate::state::known_hashes`]).
 //!
-//! In place of the empty state it shows the database's [`crate::read::branch_view`].
+//! While a new branch's files are still empty, the pages come from [`crate::read::branch_view`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::Version;
 use crate::state::shared::{Shared, SnapshotInfo};
 
-/// The most attempts to get a snapshot with a known position. An attempt fails only if the thread is descheduled at the wrong moment,
-/// while dirty pages are written or for dozens of applies.
+/// The most attempts to take a snapshot and look up its position. The lookup fails only if the thread is descheduled between the two,
+/// and the writer meanwhile flushes its dirty pages or applies dozens of transactions.
 const TRIES_MAX: u32 = 1000;
 
 /// The most pages that a view keeps for its tracked reads.
@@ -28,14 +28,14 @@ pub(crate) struct ReaderWal {
     inner: Option<InnerWal>,
     shared: Arc<Shared>,
     /// The snapshot the connection has, or had last.
-    located: Option<SnapshotInfo>,
+    snapshot_info: Option<SnapshotInfo>,
     /// The snapshot of the open read transaction.
     reading: Option<SnapshotInfo>,
     /// The snapshot's pages that are only in memory.
     dirty: DirtyPages,
-    /// The version whose pages the connection has cached. Dirty pages change it without a change of the WAL.
+    /// The version in SQLite's page cache. Tracked here because SQLite cannot detect changes that are not in the WAL yet.
     cached: Version,
-    takes_branch_view: bool,
+    uses_branch_view: bool,
     /// Where the pages of the open read transaction are, if not in the files.
     branch: Option<Arc<dyn StatePages>>,
     /// Whether the connection's cache has pages of a branch view.
@@ -46,7 +46,7 @@ pub(crate) struct ReaderWal {
     is_cache_outdated: bool,
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
-    /// Verified pages, in place of the cache that SQLite drops. It is `None` until a view has had one tracked read.
+    /// A cache of verified pages, as each tracked read clears SQLite's own cache. `None` until one tracked read has run.
     verified: Option<BTreeMap<PageNo, Box<[u8]>>>,
 }
 
@@ -55,11 +55,11 @@ impl ReaderWal {
         Self {
             inner: None,
             shared,
-            located: None,
+            snapshot_info: None,
             reading: None,
             dirty: DirtyPages::default(),
             cached: Version::default(),
-            takes_branch_view: true,
+            uses_branch_view: true,
             branch: None,
             was_branch: false,
             is_pinned: false,
@@ -71,17 +71,17 @@ impl ReaderWal {
 
     /// Ignores the branch view from now on, and reads the files even if they are empty.
     pub(crate) fn ignore_branch_view(&mut self) {
-        self.takes_branch_view = false;
+        self.uses_branch_view = false;
     }
 
     /// The snapshot the connection has, or had last.
-    pub(crate) fn located(&self) -> Option<SnapshotInfo> {
-        self.located
+    pub(crate) fn snapshot_info(&self) -> Option<SnapshotInfo> {
+        self.snapshot_info
     }
 
     /// Clears the last snapshot, so that one request does not report the snapshot of another.
-    pub(crate) fn forget(&mut self) {
-        self.located = None;
+    pub(crate) fn clear_snapshot(&mut self) {
+        self.snapshot_info = None;
     }
 
     /// Begins a read transaction that lasts until [`Self::unpin`].
@@ -150,20 +150,20 @@ impl VirtualWal for ReaderWal {
         let shared = &self.shared;
         let mut changed = std::mem::take(&mut self.is_cache_outdated);
         if self.is_pinned {
-            self.located = self.reading;
+            self.snapshot_info = self.reading;
             return Ok(changed);
         }
         for _ in 0..TRIES_MAX {
             changed |= inner.begin_read()?;
-            if let Some((located, dirty)) = shared.locate(inner.key()) {
-                let is_empty = located.position.seq == Seq::ZERO && self.takes_branch_view;
+            if let Some((snapshot_info, dirty)) = shared.locate(inner.key()) {
+                let is_empty = snapshot_info.position.seq == Seq::ZERO && self.uses_branch_view;
                 match is_empty.then(|| shared.branch_view()).flatten() {
                     None => {
-                        self.located = Some(located);
-                        self.reading = self.located;
+                        self.snapshot_info = Some(snapshot_info);
+                        self.reading = self.snapshot_info;
                         self.dirty = dirty;
-                        changed |= self.cached != located.version;
-                        self.cached = located.version;
+                        changed |= self.cached != snapshot_info.version;
+                        self.cached = snapshot_info.version;
                         return Ok(changed | std::mem::take(&mut self.was_branch));
                     }
                     Some(BranchView {
@@ -171,12 +171,12 @@ impl VirtualWal for ReaderWal {
                         pages: branch,
                     }) => {
                         let pages = branch.page_count();
-                        self.located = Some(SnapshotInfo {
+                        self.snapshot_info = Some(SnapshotInfo {
                             position,
                             pages,
-                            ..located
+                            ..snapshot_info
                         });
-                        self.reading = self.located;
+                        self.reading = self.snapshot_info;
                         self.branch = Some(branch);
                         return Ok(changed | !std::mem::replace(&mut self.was_branch, true));
                     }

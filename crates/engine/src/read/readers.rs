@@ -44,8 +44,8 @@ impl Reader {
     }
 
     /// Returns the current snapshot, or else the last one.
-    pub(crate) fn located(&self) -> Option<SnapshotInfo> {
-        self.wal.lock().ok().and_then(|wal| wal.located())
+    pub(crate) fn snapshot_info(&self) -> Option<SnapshotInfo> {
+        self.wal.lock().ok().and_then(|wal| wal.snapshot_info())
     }
 
     /// Reserves the memory that the reader keeps while idle. Returns false if the budget does not allow it.
@@ -54,19 +54,20 @@ impl Reader {
         self.sql.connection().may_stay_open()
     }
 
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear_snapshot(&self) {
         if let Ok(mut wal) = self.wal.lock() {
-            wal.forget();
+            wal.clear_snapshot();
         }
     }
 
     pub(crate) fn position(&self) -> Option<Position> {
-        self.located().map(|located| located.position)
+        self.snapshot_info()
+            .map(|snapshot_info| snapshot_info.position)
     }
 }
 
-/// Returns how many readers a database may have now. Each has its own schema. A long read is limited by its permit (see
-/// `read_queue`), and must leave a reader for short ones.
+/// Returns the current limit on a database's read connections. Each holds a parsed schema, so when schemas exceed their memory budget
+/// the limit is one. A long read may open a second, so that one remains for short reads.
 fn readers_max(options: &Options, control: &Control) -> usize {
     if options.budget.are_schemas_too_large() {
         return 1 + usize::from(control.steps_max.is_none() && options.readers_max > 1);
@@ -124,7 +125,7 @@ impl Drop for PooledReader<'_> {
         let reader = self.reader.take().filter(|_| !std::thread::panicking());
         let reader = reader.filter(|reader| reader.may_stay_open());
         let mut state = self.readers.state.lock();
-        // A broken reader was closed above, outside the lock.
+        // A reader that is not reused was already dropped above, outside the lock.
         match reader {
             Some(reader) => state.idle.push(reader),
             None => self.readers.note_closed(&mut state, 1),

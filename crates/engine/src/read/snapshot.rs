@@ -16,7 +16,7 @@ use crate::state::shared::{Shared, SnapshotInfo};
 #[derive(Debug)]
 pub struct Snapshot {
     reader: Reader,
-    located: SnapshotInfo,
+    snapshot_info: SnapshotInfo,
     shared: Arc<Shared>,
 }
 
@@ -40,20 +40,20 @@ impl Snapshot {
                 let error = engine_error(reader.sql.connection(), code, "take a snapshot");
                 shared.known.error().unwrap_or(error)
             })?;
-        let located = reader.located().ok_or_else(unidentified)?;
+        let snapshot_info = reader.snapshot_info().ok_or_else(unidentified)?;
         Ok(Self {
             reader,
-            located,
+            snapshot_info,
             shared: shared.clone(),
         })
     }
 
     pub fn position(&self) -> Position {
-        self.located.position
+        self.snapshot_info.position
     }
 
     pub fn page_count(&self) -> u32 {
-        self.located.pages
+        self.snapshot_info.pages
     }
 
     /// Reads a page, and verifies its hash. SQLite's lock-byte page is returned unverified.
@@ -76,7 +76,7 @@ impl Snapshot {
 
     /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
-        let SnapshotInfo { version, pages, .. } = self.located;
+        let SnapshotInfo { version, pages, .. } = self.snapshot_info;
         self.shared.known.all_at(version, pages)
     }
 
@@ -97,7 +97,7 @@ impl Snapshot {
     /// Reads and hashes every page, page 1 first.
     pub fn hashes(&mut self) -> Result<Vec<u64>, EngineError> {
         let mut image = [0; PAGE_SIZE];
-        (1..=self.located.pages)
+        (1..=self.snapshot_info.pages)
             .map(PageNo)
             .map(|page| {
                 self.page_unchecked(page, &mut image)
@@ -115,7 +115,7 @@ impl Snapshot {
     }
 
     fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), Code> {
-        if page.0 == 0 || page.0 > self.located.pages {
+        if page.0 == 0 || page.0 > self.snapshot_info.pages {
             return Err(Code(Code::MISUSE));
         }
         let wal = self.reader.wal.lock();

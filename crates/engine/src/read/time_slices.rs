@@ -1,10 +1,9 @@
-//! Time-slices long reads and writes, so that they leave CPU time for short requests and to consensus.
+//! Time-slices long statements, so that they leave CPU time for short requests and Raft.
 //!
-//! The kernel shares the cores between all threads that want them. Beside a hundred long statements, each step of a short write would
-//! wait behind fifty. So only as many long statements run as there are cores, each for a [`SLICE`] at a time, and the others sleep.
+//! With a hundred long statements runnable, the kernel would delay every short request behind them. So while the CPU is saturated,
+//! only one long statement per core runs, for one [`SLICE`] (a *turn*), and the others sleep. If it is not saturated, none is paused.
 //!
-//! A read queues first among those of its own database. Many reads of one database thus do not get more turns than a few of another.
-//! Statements take turns only while the CPU is saturated. Otherwise they wait for the disk, which serves many at once.
+//! A statement queues per database first, then node-wide, so that a database with many statements cannot crowd out the others.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,32 +12,32 @@ use tidemark_host::budget::WaitingPool;
 use tidemark_host::{CpuUsage, block_until};
 use tokio::sync::Semaphore;
 
-use super::read_queue::{Slots, acquire};
+use super::read_queue::{HeldPermits, acquire};
 
 /// The length of a time slice. A request runs its first two slices without queueing.
 const SLICE: Duration = Duration::from_millis(10);
 /// The longest wait for a turn on the CPU. The statement then runs anyway, as one slow SQLite step can hold a turn.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queues in which one database's long reads, or its long writes, wait for a time slice on the CPU.
 #[derive(Clone, Debug)]
-pub(crate) struct Turns {
+pub(crate) struct CpuQueues {
     of_database: Arc<Semaphore>,
     of_node: WaitingPool,
 }
 
 /// Pauses one request between its time slices.
 #[derive(Debug)]
-pub(crate) struct TurnTaker {
-    turns: Turns,
+pub(crate) struct TimeSlicer {
+    turns: CpuQueues,
     deadline: Instant,
     slice_began: Instant,
     /// The CPU usage at the start of this slice. `None` in the first slice.
     before: Option<CpuUsage>,
-    turn: Option<Slots>,
+    turn: Option<HeldPermits>,
 }
 
-impl Turns {
+impl CpuQueues {
     pub(crate) fn new(of_node: WaitingPool) -> Self {
         Self {
             of_database: Arc::new(Semaphore::new(of_node.size())),
@@ -47,8 +46,8 @@ impl Turns {
     }
 
     /// Begins a request that ends by `deadline`.
-    pub(crate) fn begin(&self, deadline: Instant) -> TurnTaker {
-        TurnTaker {
+    pub(crate) fn begin(&self, deadline: Instant) -> TimeSlicer {
+        TimeSlicer {
             turns: self.clone(),
             deadline,
             slice_began: Instant::now(),
@@ -58,7 +57,7 @@ impl Turns {
     }
 }
 
-impl TurnTaker {
+impl TimeSlicer {
     /// At the end of a time slice, blocks until the next one if the CPU is saturated. Call between a statement's steps.
     pub(crate) fn pause_if_due(&mut self) {
         if self.slice_began.elapsed() < SLICE {
@@ -74,7 +73,7 @@ impl TurnTaker {
         if is_node_busy {
             let turns = &self.turns;
             let turn = acquire(&turns.of_database, &turns.of_node);
-            self.turn = block_until(self.deadline.min(Instant::now() + WAIT_MAX), turn);
+            self.turn = block_until(self.deadline.min(Instant::now() + TURN_TIMEOUT), turn);
         }
         (self.slice_began, self.before) = (Instant::now(), Some(CpuUsage::now()));
     }
@@ -87,10 +86,10 @@ mod tests {
     #[test]
     fn a_busy_node_has_one_turn_for_each_core_and_no_read_waits_beyond_its_deadline() {
         let cores = WaitingPool::new(2);
-        let database = || Turns::new(cores.clone());
+        let database = || CpuQueues::new(cores.clone());
         let (first, second) = (database(), database());
         let mut reads = [&first, &first, &second].map(|turns| turns.begin(Instant::now()));
-        let holders = |reads: &[TurnTaker; 3]| reads.each_ref().map(|it| it.turn.is_some());
+        let holders = |reads: &[TimeSlicer; 3]| reads.each_ref().map(|it| it.turn.is_some());
         reads.iter_mut().for_each(|read| read.next_slice(true));
         assert_eq!(holders(&reads), [true, true, false]);
         reads[0].next_slice(false);

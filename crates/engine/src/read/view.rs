@@ -1,8 +1,8 @@
-//! One applied state, for raw pages and for reads that report which pages they depend on.
+//! A snapshot whose queries report which pages they read, so that a caller can tell which writes may change their results.
 //!
-//! A view borrows a reader and pins the snapshot in its WAL, without SQLite's knowledge. SQLite can then begin and end many read
-//! transactions on that one state. Each starts with an invalidated page cache, so it reads every page that it needs. Clearing the
-//! page cache within one transaction would not do, because FTS5 has a cache of its own.
+//! Pages are recorded as SQLite fetches them from the WAL, so each query must start with empty caches. FTS5 keeps its own cache
+//! within a transaction, so each query needs a new transaction. To give them all the same snapshot, the view pins it in the virtual
+//! WAL.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,20 +24,20 @@ use crate::state::shared::SnapshotInfo;
 /// Where page 1 has the version of the schema.
 const SCHEMA_VERSION_AT: usize = 40;
 
-/// One applied state. Unlike a [`crate::Snapshot`], it usually opens no connection. The WAL cannot start over while it lives.
+/// A pinned snapshot on a pooled read connection, so cheaper than a [`crate::Snapshot`]. It blocks WAL restarts.
 #[derive(Debug)]
 pub struct View {
     /// `None` only during drop.
     borrowed: Mutex<Option<ViewReader>>,
     wal: Arc<std::sync::Mutex<ReaderWal>>,
-    located: SnapshotInfo,
+    snapshot_info: SnapshotInfo,
     database: Arc<Database>,
 }
 
 #[derive(Debug)]
 struct ViewReader {
     reader: Reader,
-    knows_schema: bool,
+    is_schema_loaded: bool,
     /// The reader could not be reset after a read.
     is_broken: bool,
 }
@@ -63,12 +63,13 @@ impl Database {
             .ok_or(EngineError::Unidentified { database })?;
         let reader = self.readers.detach(shared)?;
         let wal = Arc::clone(&reader.wal);
-        let located = lock(&wal).pin();
+        let snapshot_info = lock(&wal).pin();
         Ok(View {
-            located: located.map_err(|code| EngineError::of_code("take a view", code))?,
+            snapshot_info: snapshot_info
+                .map_err(|code| EngineError::of_code("take a view", code))?,
             borrowed: Mutex::new(Some(ViewReader {
                 reader,
-                knows_schema: false,
+                is_schema_loaded: false,
                 is_broken: false,
             })),
             wal,
@@ -79,16 +80,16 @@ impl Database {
 
 impl View {
     pub fn position(&self) -> Position {
-        self.located.position
+        self.snapshot_info.position
     }
 
     pub fn page_count(&self) -> u32 {
-        self.located.pages
+        self.snapshot_info.pages
     }
 
     /// Reads a page, and fails unless it has its known hash.
     pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
-        let read = match (1..=self.located.pages).contains(&page.0) {
+        let read = match (1..=self.snapshot_info.pages).contains(&page.0) {
             true => lock(&self.wal).read_frame(page.0, into),
             false => Err(Code(Code::MISUSE)),
         };
@@ -100,7 +101,7 @@ impl View {
 
     /// Returns the expected hash of every page, page 1 first, without reading any page.
     pub fn known_hashes(&self) -> Vec<u64> {
-        let SnapshotInfo { version, pages, .. } = self.located;
+        let SnapshotInfo { version, pages, .. } = self.snapshot_info;
         self.database.shared().known.all_at(version, pages)
     }
 
@@ -168,7 +169,7 @@ impl View {
                 Code(Code::MISUSE),
             )));
         }
-        if !borrowed.knows_schema {
+        if !borrowed.is_schema_loaded {
             let mut first = [0; PAGE_SIZE];
             self.page(PageNo(1), &mut first)
                 .map_err(RunError::Storage)?;
@@ -179,7 +180,7 @@ impl View {
                 .reader
                 .sql
                 .use_schema(u32::from_be_bytes(*version))?;
-            borrowed.knows_schema = true;
+            borrowed.is_schema_loaded = true;
         }
         Ok(())
     }

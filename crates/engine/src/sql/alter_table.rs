@@ -1,16 +1,16 @@
 //! Makes the rows and indexes of a table fit its definition after a column was altered, added, renamed or dropped.
 //!
-//! libSQL only edits the table's text in the schema. Values would keep their old type, and indexes their old order. New constraints
-//! would not be checked, and rows from before an `ADD COLUMN`, which lack that column, would take on its new default. So the statement
-//! runs in a savepoint, and the engine compares the definitions before and after:
+//! libSQL's `ALTER TABLE` only edits the stored `CREATE TABLE` statement. Without this module, values would keep their old type, and
+//! indexes their old order. New constraints would not be checked, and rows from before an `ADD COLUMN`, which lack that column, would
+//! take on its new default. So the statement runs in a savepoint, and the engine compares the definitions before and after:
 //!
 //! 1. If a stored value or the table's keys would change, it undoes the statement and [rebuilds](rebuild) the table.
 //! 2. Otherwise it rebuilds the indexes whose entries may have changed.
-//! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. If that finds a violation, the table is
-//!    rebuilt too, which fails with that constraint's own error.
+//! 3. If a constraint may no longer hold, SQLite checks the table and the foreign keys. On a violation a rebuild is attempted, so
+//!    that the client gets that constraint's usual error message.
 //!
-//! A statement that only removes a constraint reads no row. Nor does one that renames or drops a column, unless that gives a word
-//! such as `true` or `oid` another meaning in an expression. Then the table is rebuilt after the statement.
+//! A statement that only removes a constraint reads no row. Renaming or dropping a column needs a rebuild only if it changes whether
+//! a word such as `true` or `oid` in an expression refers to a column.
 
 mod definition;
 mod rebuild;
@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 pub(super) use self::definition::expressions;
 use self::definition::{Affinity, Definition};
-use super::errors::{coded, failure};
+use super::errors::{error_with_code, failure};
 use super::{RunError, Sql};
 use crate::ffi::{Code, Connection, Prepared, Step};
 
@@ -60,7 +60,7 @@ struct Effect {
 }
 
 /// A summary of all values in a column.
-struct Values {
+struct ColumnDigest {
     hash: u128,
     /// The new affinity may convert some of the values.
     may_convert: bool,
@@ -124,7 +124,7 @@ impl Alteration {
     ) -> Result<(), RunError> {
         let table = self.table(&sql.connection, statement);
         let after = Definition::read(table)?;
-        let enforces_keys = !sql.trusts_references && !sql.settings.contains_key(FOREIGN_KEYS);
+        let enforces_keys = !sql.skips_foreign_keys && !sql.settings.contains_key(FOREIGN_KEYS);
         let present = if matches!(self.change, Change::RenameOrDrop) {
             if after.resolves_like(&self.before) {
                 return table.run(RELEASE);
@@ -132,7 +132,7 @@ impl Alteration {
             // Do not undo the statement, because it may have edited views, triggers and other tables too.
             &after
         } else {
-            if self.keeps_rows(table, &after, prepared, enforces_keys)? {
+            if self.try_without_rebuild(table, &after, prepared, enforces_keys)? {
                 return table.run(RELEASE);
             }
             table.run(UNDO)?;
@@ -153,8 +153,8 @@ impl Alteration {
         }
     }
 
-    /// Whether the rows can stay as they are. If so, the indexes fit the new definition afterwards.
-    fn keeps_rows(
+    /// Tries to finish without rebuilding the table: reindexes and checks constraints. Returns false if a rebuild is needed.
+    fn try_without_rebuild(
         &self,
         table: Table<'_>,
         after: &Definition,
@@ -169,7 +169,7 @@ impl Alteration {
                  string in the column's old or new definition; leave it out, or copy the rows into a new table",
                 table.name
             );
-            return Err(coded(message, Code(Code::ERROR), table.statement));
+            return Err(error_with_code(message, Code(Code::ERROR), table.statement));
         };
         let new = &after.columns[at];
         if let Some(old) = before.columns.get(at)
@@ -181,10 +181,10 @@ impl Alteration {
                  afterwards",
                 table.name, old.name
             );
-            return Err(coded(message, Code(Code::ERROR), table.statement));
+            return Err(error_with_code(message, Code(Code::ERROR), table.statement));
         }
         let lacks_sequence =
-            after.has_word("AUTOINCREMENT") && !table.has_sibling("sqlite_sequence")?;
+            after.has_word("AUTOINCREMENT") && !table.schema_has_table("sqlite_sequence")?;
         if !after.has_same_keys(before)
             || lacks_sequence
             || (effect.on_expressions && after.stores_expressions())
@@ -209,7 +209,9 @@ impl Alteration {
         // A foreign key compares with the affinity and the collation of its parent's column.
         if enforces_keys
             && effect.on_expressions
-            && rebuild::orphans(table)?.values().any(|count| *count > 0)
+            && rebuild::count_orphans(table)?
+                .values()
+                .any(|count| *count > 0)
         {
             return Ok(false);
         }
@@ -306,7 +308,7 @@ impl Table<'_> {
     }
 
     /// Whether the table's database has a table of this name.
-    fn has_sibling(self, name: &str) -> Result<bool, RunError> {
+    fn schema_has_table(self, name: &str) -> Result<bool, RunError> {
         Ok(!self.pragma("table_info", name)?.is_empty())
     }
 
@@ -316,7 +318,7 @@ impl Table<'_> {
         definition: &Definition,
         at: usize,
         affinity: Option<Affinity>,
-    ) -> Result<Values, RunError> {
+    ) -> Result<ColumnDigest, RunError> {
         let column = quoted(&definition.columns[at].name);
         let sql = format!("SELECT {column} FROM {}", definition.source(self));
         let (mut hash, mut may_convert) = (Xxh3::new(), false);
@@ -335,7 +337,7 @@ impl Table<'_> {
             hash.update(bytes);
         })?;
         let hash = hash.digest128();
-        Ok(Values { hash, may_convert })
+        Ok(ColumnDigest { hash, may_convert })
     }
 }
 

@@ -1,8 +1,8 @@
 //! Decides what a client's statement may do, while SQLite compiles it.
 //!
-//! SQLite asks about every action that a statement contains, inside triggers and views too. It asks again when it
-//! recompiles a kept statement, and about the statements that its modules run themselves (full-text search reads
-//! `data_version`, a vector index inserts its blocks). So no verdict may depend on how often it has asked before.
+//! SQLite calls the authorizer for every action in a statement, including its triggers and views. It also calls it when it recompiles
+//! a cached statement, and for the statements that its modules run themselves (full-text search reads `data_version`, a vector index
+//! inserts its blocks). So a decision must not depend on the number of earlier calls.
 //!
 //! | module | question |
 //! |---|---|
@@ -64,7 +64,7 @@ pub(crate) struct Policy {
     pub(crate) as_d1: bool,
     /// The transaction stays open between requests.
     pub(crate) stays_open: bool,
-    /// The client has a connection, as libSQL's clients and the shell have.
+    /// Whether the client keeps connection state between requests, as libSQL's clients and the shell do.
     pub(crate) is_connected: bool,
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum Verdict {
 }
 
 /// Authorizes one action. `is_pragma` is true while compiling a client's PRAGMA, which the engine may answer itself.
-pub(crate) fn judge(
+pub(crate) fn check_action(
     action: &Action<'_>,
     policy: Policy,
     is_pragma: bool,
@@ -108,7 +108,7 @@ pub(crate) fn judge(
         c::SQLITE_FUNCTION if policy.as_d1 && functions::is_sqld_function(second) => {
             Err(Refusal::FunctionNotInD1(second.to_owned()))
         }
-        c::SQLITE_PRAGMA => pragmas::judge(first, action.second, policy, is_pragma),
+        c::SQLITE_PRAGMA => pragmas::check_action(first, action.second, policy, is_pragma),
         c::SQLITE_CREATE_VTABLE if !is_permitted_module(second) => Err(Refusal::Module {
             table: first.to_owned(),
             module: second.to_owned(),

@@ -1,12 +1,11 @@
-//! Hits and misses in the caches of all connections of this process.
+//! Process-wide hit and miss counters for the statement caches and page caches.
 //!
-//! Each connection counts on its own, and reports after [`USES_MAX`] texts of SQL and when it closes. So an ordinary read
-//! neither touches shared counters nor asks SQLite.
+//! To keep reads cheap, each connection counts locally, and adds to the totals every [`LOOKUPS_PER_REPORT`] statement lookups and when it closes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A connection reports its counts after this many statement cache lookups.
-const USES_MAX: u32 = 64;
+const LOOKUPS_PER_REPORT: u32 = 64;
 
 static STATEMENT_HITS: AtomicU64 = AtomicU64::new(0);
 static STATEMENT_MISSES: AtomicU64 = AtomicU64::new(0);
@@ -52,7 +51,7 @@ impl PendingMetrics {
         } else {
             self.misses += 1;
         }
-        self.hits + self.misses >= USES_MAX
+        self.hits + self.misses >= LOOKUPS_PER_REPORT
     }
 
     /// Adds the counts to the process's totals, along with SQLite's page cache hits and misses since the last report.

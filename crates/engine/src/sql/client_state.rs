@@ -1,12 +1,12 @@
-//! The state of the client's connection, on a connection that all clients share.
+//! Gives each client its own PRAGMA settings and counters, although all clients share the SQLite connections.
 //!
-//! 1. [`Sql::adopt`] puts the client's counters and PRAGMA settings on the connection.
-//! 2. The authorizer has SQLite ignore a PRAGMA that sets something, and [`Sql::answer_pragma`] changes the state instead.
-//! 3. [`Sql::state`] is what the client brings with its next request.
-//! 4. [`Sql::reset_settings`] leaves the connection as a new one, when the transaction has ended.
+//! 1. Before a request, [`Sql::apply_client_state`] applies the client's saved state to the connection.
+//! 2. SQLite ignores the client's PRAGMA assignments, and [`Sql::emulate_pragma`] carries them out and tracks them instead.
+//! 3. After the request, [`Sql::state`] returns the state to save for the client's next request.
+//! 4. After the transaction, [`Sql::reset_settings`] restores the defaults.
 //!
-//! The settings that SQLite applies always match `Sql::settings`. Resetting one must not read the database: the owner does it between
-//! SQLite's commit and the record of the transaction.
+//! `Sql::settings` always matches what SQLite has set. Step 4 must not read the database: it runs right after SQLite's commit, before
+//! the committed pages are readable again.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -27,7 +27,10 @@ pub(super) const NO_OP: &CStr = c"PRAGMA tidemark_nothing";
 
 impl Sql {
     /// Applies a client's saved counters and settings to this connection.
-    pub(super) fn adopt(&mut self, state: &ConnectionState) -> Result<(), EngineError> {
+    pub(super) fn apply_client_state(
+        &mut self,
+        state: &ConnectionState,
+    ) -> Result<(), EngineError> {
         self.connection.set_counters(state.counters);
         self.set_all(&state.settings)
     }
@@ -77,11 +80,11 @@ impl Sql {
         }
         let name = setting.name;
         let turned = if name == FOREIGN_KEYS {
-            // The PRAGMA does nothing inside of the transaction that the engine has begun.
+            // Use the C API, because `PRAGMA foreign_keys` has no effect inside a transaction.
             self.connection.enforce_foreign_keys(value != 0)
         } else if name == CASE_SENSITIVE_LIKE && value == 0 {
             self.connection.restore_like()
-        } else if setting.is_switch {
+        } else if setting.affects_sql {
             if name == CASE_SENSITIVE_LIKE {
                 self.like_replaced = true;
                 // Load the schema first: after this PRAGMA, SQLite cannot parse a schema that has LIKE in an index.
@@ -103,7 +106,7 @@ impl Sql {
     }
 
     /// Carries out a PRAGMA that SQLite was made to ignore. Returns a statement that produces its result.
-    pub(super) fn answer_pragma(
+    pub(super) fn emulate_pragma(
         &mut self,
         (pragma, value): &(Pragma, Option<String>),
         run: &mut Run<'_>,
@@ -112,13 +115,13 @@ impl Sql {
             Pragma::Setting(setting) => {
                 let new = value.as_deref().and_then(setting.parse);
                 let is_ignored = setting.name == FOREIGN_KEYS && self.is_in_transaction(run);
-                if let Some(new) = new.filter(|_| !is_ignored && !run.describes) {
+                if let Some(new) = new.filter(|_| !is_ignored && !run.describe_only) {
                     self.set(setting, new)?;
                     run.skipped_foreign_keys |= setting.name == FOREIGN_KEYS && new == 0;
                 }
                 if value.is_some() && !setting.echoes {
                     NO_OP.to_owned()
-                } else if setting.is_switch {
+                } else if setting.affects_sql {
                     text(format!("PRAGMA {}", setting.name))
                 } else {
                     let literal = setting.literal(self.get(setting));
@@ -139,7 +142,7 @@ impl Sql {
                 text(format!("SELECT {version} AS data_version"))
             }
             Pragma::DoubleQuotes => match value {
-                Some(value) => return self.setting_double_quoted_strings(is_on(value)),
+                Some(value) => return self.prepare_double_quotes_change(is_on(value)),
                 None => {
                     let allows = u8::from(self.allows_double_quoted_strings()?);
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
@@ -167,7 +170,7 @@ impl Sql {
     /// Whether a transaction is open from the client's point of view. SQLite ignores `foreign_keys` inside one.
     fn is_in_transaction(&self, run: &Run<'_>) -> bool {
         match run.options.rules {
-            Rules::Script => run.has_begun,
+            Rules::Script => run.has_open_begin,
             // D1 always ignores `foreign_keys`. Under D1's limits it works only as a write's first statement, for migrations.
             Rules::Request if self.connection.policy().as_d1 => {
                 run.options.stays_open || run.statement > 0 || run.options.access == Access::Read

@@ -8,9 +8,9 @@ use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NO_OP;
-use super::errors::{coded, failure, own_error, zero_byte};
+use super::errors::{error_with_code, failure, nul_byte_error, own_error};
 use super::request_texts::Text;
-use super::run::{Run, WRONG_COUNT};
+use super::run::{Run, WRONG_PARAM_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
@@ -29,10 +29,10 @@ impl Sql {
         run: &mut Run<'_>,
         sink: &mut S,
     ) -> Result<(), RunError> {
-        // A cached statement may read views too, by `pragma_table_info`.
-        self.check_columns_of_views()?;
+        // Check even for a cached statement, which may expand views through `pragma_table_info`.
+        self.check_view_memory()?;
         sink.begin_text();
-        let mut prepared = if run.describes {
+        let mut prepared = if run.describe_only {
             // Describing does not run the statement, so SQLite would not notice a stale schema. Reload the schema, and bypass the
             // statement cache.
             self.read_schema();
@@ -47,7 +47,7 @@ impl Sql {
             prepared = None;
         }
         if self.unreported.count(prepared.is_some()) {
-            self.unreported.report(self.connection.take_page_uses());
+            self.unreported.report(self.connection.take_cache_stats());
         }
         if let Some(mut prepared) = prepared {
             run.start = text.sql.len() - skip_to_statement(text.sql).len();
@@ -67,16 +67,17 @@ impl Sql {
             // One empty SQL string in a request is allowed, unless it comes with parameter values.
             return match text.params.is_empty() {
                 true => Ok(()),
-                false => Err(RunError::Sql(own_error(WRONG_COUNT, run.statement))),
+                false => Err(RunError::Sql(own_error(WRONG_PARAM_COUNT, run.statement))),
             };
         }
-        // Refuse a truncated export. Files were checked on arrival, and a tool may send the first line alone.
+        // Refuse SQL that starts like one of our exports but is truncated. The first line alone is allowed, as a tool may send it
+        // separately. Imported files were checked on upload.
         if run.options.rules == Rules::Request
             && let Some(rest) = first.strip_prefix(FIRST_LINE.trim_end())
             && !rest.trim_start().is_empty()
         {
             TruncationCheck::text(text.sql)
-                .map_err(|cut| coded(cut.to_string(), Code(Code::ERROR), before))?;
+                .map_err(|cut| error_with_code(cut.to_string(), Code(Code::ERROR), before))?;
         }
         let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
         run.start = text.sql.len() - first.len();
@@ -84,14 +85,14 @@ impl Sql {
             let head = StatementKind::of(&text.sql[run.start..]);
             self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
-            self.check_columns_of_views()?;
+            self.check_view_memory()?;
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
             if is_defining || head.is_explained {
                 // Reload first, so that libSQL's nested statements see the schema that it is compiling against.
                 let _account = self.connection.open_account();
                 self.read_schema();
             }
-            let is_dry_run = head.is_explained || run.describes;
+            let is_dry_run = head.is_explained || run.describe_only;
             // A failed request is rolled back as a whole. A savepoint is needed only where the transaction continues.
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
@@ -134,7 +135,9 @@ impl Sql {
         let sql = &text.sql[run.start..];
         let kept = sql.len() <= CACHED_TEXT_BYTES_MAX;
         let (prepared, used) = loop {
-            let visible = window.at(run.start).map_err(|_| zero_byte(run.statement))?;
+            let visible = window
+                .at(run.start)
+                .map_err(|_| nul_byte_error(run.statement))?;
             let compiled = self.compile(visible, head, kept, run);
             let ends_inside = matches!(&compiled, Ok((_, used)) if *used < visible.count_bytes());
             // The statement may be cut off by the buffer's end, so retry with a larger buffer.
@@ -158,17 +161,17 @@ impl Sql {
         self.check_double_quotes(&prepared, run.statement, run)?;
         let params = if rest.is_empty() { text.params } else { &[] };
         let is_last = rest.is_empty() && run.in_last_text;
-        let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describes;
+        let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describe_only;
         if is_vacuum && run.options.access == Access::Write {
             self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
             return Ok(next);
         }
-        let unanswered = prepared.facts_mut().unanswered.take();
-        if let Some(pragma) = unanswered.filter(|_| !head.is_explained) {
-            let answer = self.answer_pragma(&pragma, run);
+        let ignored_pragma = prepared.facts_mut().ignored_pragma.take();
+        if let Some(pragma) = ignored_pragma.filter(|_| !head.is_explained) {
+            let answer = self.emulate_pragma(&pragma, run);
             prepared = answer.map_err(RunError::Storage)?;
         }
-        run.has_begun = prepared.facts().begins.unwrap_or(run.has_begun);
+        run.has_open_begin = prepared.facts().begins.unwrap_or(run.has_open_begin);
         let (check, statement) = (run.drop_check.as_ref(), run.statement);
         let own_sql = &text.sql[run.start..next];
         let watched = check.map(|check| check.before(&self.connection, own_sql, statement));
@@ -186,7 +189,7 @@ impl Sql {
         if is_plain
             && is_only
             && kept
-            && !run.describes
+            && !run.describe_only
             && prepared.bytes() <= CACHED_PROGRAM_BYTES_MAX
         {
             self.cached.put(text.sql, prepared);
@@ -245,9 +248,11 @@ impl Sql {
                 Err(RunError::NotReadOnly { statement })
             }
             // Given no SQL length, SQLite checks the limit token by token and uses another message. Restore the usual one.
-            Err(code) if code.primary() == Code::TOOBIG => {
-                Err(coded("statement too long".to_owned(), code, statement))
-            }
+            Err(code) if code.primary() == Code::TOOBIG => Err(error_with_code(
+                "statement too long".to_owned(),
+                code,
+                statement,
+            )),
             Err(code) => {
                 let doing = "compile a statement";
                 Err(failure(connection, code, Some(run.start), statement, doing))
@@ -265,7 +270,8 @@ impl Sql {
         sink: &mut S,
     ) -> Result<(), RunError> {
         let statement = run.statement;
-        let refused = |message: &str, code| Err(coded(message.to_owned(), Code(code), statement));
+        let refused =
+            |message: &str, code| Err(error_with_code(message.to_owned(), Code(code), statement));
         if self.connection.is_autocommit() {
             if run.is_step_limited() {
                 return Err(RunError::Budget);

@@ -1,58 +1,58 @@
-//! Double-quoted words that SQLite takes for strings because they name no column, and the setting that refuses them.
+//! Implements `PRAGMA double_quoted_strings`, which can stop SQLite from treating an unknown `"column"` as a string literal.
 //!
-//! `PRAGMA double_quoted_strings` is stored in the header of the database, so every copy and every past state has it. SQLite's own
-//! switch stays on: it belongs to a connection, which cannot know beforehand what its next snapshot will say. Instead the engine
-//! notes such words when a statement is compiled, and reads the setting only for a statement that has some.
+//! The setting is stored in the database header, so it is replicated and restored with the data. SQLite's own option is per
+//! connection, and cannot follow each snapshot's header, so it stays on. Instead the engine collects such strings while compiling a
+//! statement. If there are any, it reads the setting and may refuse the statement.
 
 use std::ffi::CString;
 
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::errors::coded;
+use super::errors::error_with_code;
 use super::run::Run;
 use super::statement_kind::{StatementKind, Verb};
 use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
 
-/// This value in the header's suggested cache size means that double-quoted strings are refused. Clients cannot set that field, a
-/// node does not use it, and `VACUUM` keeps it. To any other program this is an ordinary number of pages.
+/// A marker that means that double-quoted strings are refused, stored in the header's default cache size field. That field is free:
+/// clients cannot set it, nodes ignore it, and `VACUUM` keeps it. Other programs see a harmless cache size.
 const REFUSE_MARKER: i64 = 2001;
 
 impl Sql {
     /// Reads `double_quoted_strings` from the database header.
     pub(super) fn allows_double_quoted_strings(&self) -> Result<bool, EngineError> {
-        Ok(self.number("PRAGMA main.default_cache_size")? != REFUSE_MARKER)
+        Ok(self.pragma_integer("PRAGMA main.default_cache_size")? != REFUSE_MARKER)
     }
 
-    /// Returns the statement that changes the setting. Call [`Sql::announce_setting`] when it has run.
-    pub(super) fn setting_double_quoted_strings(
+    /// Returns the statement that changes the setting. Call [`Sql::bump_schema_version`] when it has run.
+    pub(super) fn prepare_double_quotes_change(
         &self,
         allows: bool,
     ) -> Result<Prepared, EngineError> {
         self.read_schema();
-        let cache = self.number("PRAGMA main.cache_size")?;
+        let cache = self.pragma_integer("PRAGMA main.cache_size")?;
         let value = if allows { 0 } else { REFUSE_MARKER };
-        let mut prepared = self.substitute(&terminated(&format!(
+        let mut prepared = self.substitute(&to_c_string(&format!(
             "PRAGMA main.default_cache_size={value}"
         )))?;
         // Restore the connection's cache size, which compiling that PRAGMA has changed.
-        self.number(&format!("PRAGMA main.cache_size={cache}"))?;
+        self.pragma_integer(&format!("PRAGMA main.cache_size={cache}"))?;
         let facts = prepared.facts_mut();
         (facts.schema, facts.sets_double_quotes) = (true, true);
         Ok(prepared)
     }
 
     /// Gives the schema a new version, so that watched queries run again.
-    pub(super) fn announce_setting(&self) -> Result<(), EngineError> {
+    pub(super) fn bump_schema_version(&self) -> Result<(), EngineError> {
         with_writable_schema(&self.connection, || ())
             .map_err(|code| engine_error(&self.connection, code, "change a setting"))
     }
 
-    fn number(&self, pragma: &str) -> Result<i64, EngineError> {
+    fn pragma_integer(&self, pragma: &str) -> Result<i64, EngineError> {
         let connection = &self.connection;
         let read = connection.internally(|| {
-            let mut prepared = connection.prepare_internal(&terminated(pragma))?;
+            let mut prepared = connection.prepare_internal(&to_c_string(pragma))?;
             prepared.step().map(|_| prepared.integer(0))
         });
         read.map_err(|code| engine_error(connection, code, "read a setting"))
@@ -88,12 +88,12 @@ impl Sql {
                 "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
                  double_quoted_strings = OFF"
             );
-            Err(coded(message, Code(Code::ERROR), statement))
+            Err(error_with_code(message, Code(Code::ERROR), statement))
         })
     }
 
-    /// Checks the double-quoted strings that SQLite found at run time. That is when it recompiles after a schema change, and parses
-    /// an added column's expressions. Returns whether the check read the database.
+    /// Repeats the check for double-quoted strings after a statement has run. New ones can appear if SQLite recompiled it after a
+    /// schema change, or parsed an added column's expressions. Returns whether the check read the database.
     pub(super) fn check_double_quotes_again(
         &mut self,
         prepared: &mut Prepared,
@@ -121,7 +121,7 @@ impl Sql {
                 inner.any(|token| token.text.starts_with('"') && unquoted(token.text) == *word)
             }),
             Verb::Other if was_recompiled => {
-                let compiles = self.connection.prepare(&terminated(sql), false).is_ok();
+                let compiles = self.connection.prepare(&to_c_string(sql), false).is_ok();
                 words = take_double_quoted_strings();
                 words.retain(|_| compiles);
             }
@@ -142,6 +142,6 @@ impl Sql {
     }
 }
 
-fn terminated(sql: &str) -> CString {
+fn to_c_string(sql: &str) -> CString {
     CString::new(sql).expect("neither our PRAGMAs nor a compiled statement have a zero byte")
 }

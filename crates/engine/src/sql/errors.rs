@@ -19,13 +19,13 @@ pub(super) fn own_error(message: &str, statement: usize) -> SqlError {
 }
 
 /// The failure of a text with a zero byte, at which SQLite would stop reading.
-pub(crate) fn zero_byte(statement: usize) -> RunError {
+pub(crate) fn nul_byte_error(statement: usize) -> RunError {
     let message = "unrecognized token: \"\\0\": SQLITE_ERROR";
     RunError::Sql(own_error(message, statement))
 }
 
 /// Builds a SQL error from our own message, followed by a SQLite code.
-pub(super) fn coded(message: String, code: Code, statement: usize) -> RunError {
+pub(super) fn error_with_code(message: String, code: Code, statement: usize) -> RunError {
     RunError::Sql(SqlError {
         code: code.name(),
         ..own_error(&with_codes(message, code), statement)
@@ -67,7 +67,7 @@ pub(crate) fn failure(
         let text = format!(
             "the statements that run now would take more than {mib} MiB of this node's memory"
         );
-        return coded(text, code, statement);
+        return error_with_code(text, code, statement);
     }
     if code.primary() == Code::READONLY {
         return RunError::NotReadOnly { statement };
@@ -77,7 +77,7 @@ pub(crate) fn failure(
     }
     let mut message = connection.message();
     if let Some(words) = refusal_in(&message) {
-        return coded(words.to_owned(), code, statement);
+        return error_with_code(words.to_owned(), code, statement);
     }
     // SQLite returns ERROR for a refused function, but also for a syntax error after a refused BEGIN.
     let is_syntax = message.ends_with("syntax error");
@@ -94,7 +94,7 @@ pub(crate) fn failure(
         }
         message = refusal.message(policy, &message);
         if refusal.is_error(policy) {
-            return coded(message, Code(Code::ERROR), statement);
+            return error_with_code(message, Code(Code::ERROR), statement);
         }
     }
     if names_shadow_table(&message) && !connection.policy().as_d1 {
@@ -106,7 +106,7 @@ pub(crate) fn failure(
     if let (Some(start), Some(offset)) = (start, connection.error_offset()) {
         message.push_str(&format!(" at offset {}", start + offset));
     }
-    coded(message, code, statement)
+    error_with_code(message, code, statement)
 }
 
 /// Whether the message refuses a table that SQLite treats as an FTS5 or R*Tree shadow table.

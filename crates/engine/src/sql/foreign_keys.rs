@@ -23,11 +23,11 @@ impl Sql {
         let mut tables = connection.prepare_internal(TABLES).map_err(failed)?;
         let mut violations = connection.prepare_internal(VIOLATIONS).map_err(failed)?;
         while tables.step().map_err(failed)? == Step::Row {
-            let table = [Value::Text(shown(tables.column(0)))];
+            let table = [Value::Text(display_value(tables.column(0)))];
             let mut found = violations.bind(&table).map_err(failed)?;
             match found.step() {
                 Ok(Step::Done) => {}
-                Ok(Step::Row) => return Err(violated(&mut found, statement)),
+                Ok(Step::Row) => return Err(violation_error(&mut found, statement)),
                 Err(_) if connection.message().starts_with(MISMATCH) => {}
                 Err(code) => return Err(failed(code)),
             }
@@ -36,8 +36,8 @@ impl Sql {
     }
 }
 
-fn violated(found: &mut Prepared, statement: usize) -> RunError {
-    let [table, row, parent] = [0, 1, 2].map(|column| shown(found.column(column)));
+fn violation_error(found: &mut Prepared, statement: usize) -> RunError {
+    let [table, row, parent] = [0, 1, 2].map(|column| display_value(found.column(column)));
     let code = Code(Code::CONSTRAINT_FOREIGNKEY);
     let message = with_codes("FOREIGN KEY constraint failed".to_owned(), code);
     let message = format!("{message}: {row} of table \"{table}\" refers to no row of \"{parent}\"");
@@ -47,7 +47,7 @@ fn violated(found: &mut Prepared, statement: usize) -> RunError {
     })
 }
 
-fn shown(value: ValueRef<'_>) -> String {
+fn display_value(value: ValueRef<'_>) -> String {
     match value {
         ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
         ValueRef::Integer(rowid) => format!("row {rowid}"),

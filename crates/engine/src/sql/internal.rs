@@ -1,4 +1,4 @@
-//! The engine's own statements. Each is compiled once for a connection, and the rules of requests do not apply to it.
+//! Internal statements such as BEGIN and COMMIT. Each is prepared once per connection, and skips the authorizer and limits.
 
 use std::ffi::CStr;
 
@@ -11,7 +11,7 @@ impl Sql {
     /// Opens a transaction that takes its snapshot with the first statement that reads.
     pub(crate) fn begin_read(&mut self) -> Result<(), EngineError> {
         let cached = &mut self.begin_read;
-        run_own(
+        run_cached(
             &self.connection,
             cached,
             c"BEGIN",
@@ -21,7 +21,7 @@ impl Sql {
 
     pub(crate) fn begin_write(&mut self) -> Result<(), EngineError> {
         let cached = &mut self.begin_write;
-        run_own(
+        run_cached(
             &self.connection,
             cached,
             c"BEGIN IMMEDIATE",
@@ -32,7 +32,7 @@ impl Sql {
     /// Commits. A violated deferred constraint is reported as an error of `statement`.
     pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
         let cached = &mut self.commit;
-        let result = with_own(&self.connection, cached, c"COMMIT", Prepared::run_to_end);
+        let result = with_cached(&self.connection, cached, c"COMMIT", Prepared::run_to_end);
         result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))
     }
 
@@ -42,7 +42,7 @@ impl Sql {
             return Ok(()); // SQLite did so itself
         }
         let cached = &mut self.rollback;
-        run_own(&self.connection, cached, c"ROLLBACK", "roll back")
+        run_cached(&self.connection, cached, c"ROLLBACK", "roll back")
     }
 
     /// Returns the database's page count, including this connection's uncommitted changes.
@@ -100,13 +100,13 @@ impl Sql {
 }
 
 /// Runs a statement of our own, compiled once.
-fn run_own(
+fn run_cached(
     connection: &Connection,
     cached: &mut Option<Prepared>,
     sql: &CStr,
     doing: &'static str,
 ) -> Result<(), EngineError> {
-    with_own(connection, cached, sql, Prepared::run_to_end)
+    with_cached(connection, cached, sql, Prepared::run_to_end)
         .map_err(|code| engine_error(connection, code, doing))
 }
 
@@ -122,10 +122,10 @@ fn integer(
         prepared.reset();
         step.map(|_| u64::try_from(value).unwrap_or(0))
     };
-    with_own(connection, cached, sql, read).map_err(|code| engine_error(connection, code, doing))
+    with_cached(connection, cached, sql, read).map_err(|code| engine_error(connection, code, doing))
 }
 
-fn with_own<R>(
+fn with_cached<R>(
     connection: &Connection,
     cached: &mut Option<Prepared>,
     sql: &CStr,

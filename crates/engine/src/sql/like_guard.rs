@@ -1,7 +1,7 @@
-//! The guard against writes under `PRAGMA case_sensitive_like` to a table whose indexes or generated columns use LIKE. They would
-//! store results that no other client computes, which damages the table.
+//! Refuses writes under `PRAGMA case_sensitive_like` to tables that use LIKE in an index or a generated column.
 //!
-//! A CHECK stores nothing. It follows the settings of the client that writes, as it does under `ignore_check_constraints`.
+//! Such a write would store case-sensitive results where all other clients expect case-insensitive ones, which corrupts the table.
+//! LIKE in a CHECK constraint is allowed, because its result is not stored.
 
 use std::ffi::CStr;
 
@@ -13,7 +13,7 @@ use crate::ffi::{Code, Connection, Step};
 
 const CANDIDATES: &CStr = c"SELECT type, name, tbl_name, sql FROM sqlite_schema
     WHERE type IN ('table', 'index') AND instr(lower(sql), 'like')";
-/// The names of a table and its indexes. Any of these may have a generated column.
+/// Lists a table and its indexes. Writing any of them may store the value of a generated column.
 const PARTS: &CStr =
     c"SELECT name FROM sqlite_schema WHERE tbl_name = ?1 COLLATE NOCASE AND type <> 'trigger'";
 

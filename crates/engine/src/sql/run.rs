@@ -1,4 +1,4 @@
-//! Checks one compiled statement against the client's rights, steps through it, and reports to the sink.
+//! Checks one compiled statement against the client's permissions, steps through it, and reports to the sink.
 
 use std::time::Instant;
 
@@ -7,21 +7,21 @@ use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStat
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
 use super::alter_table::Alteration;
-use super::errors::{coded, failure, own_error};
+use super::errors::{error_with_code, failure, own_error};
 use super::{
-    Access, RunError, RunOptions, Sql, Uncommitted, like_guard, search_caches, view_depth,
+    Access, PendingStatistics, RunError, RunOptions, Sql, like_guard, search_caches, view_depth,
 };
 use crate::ffi::{Code, Prepared, Step, take_double_quoted_strings};
 use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
 use crate::sql::authorizer::{StatementFacts, StepCost, uses_d1_messages};
 
-/// SQLite and the sink handle a value of this size in some ten microseconds.
+/// Values up to this size count as short: SQLite and the sink process one in tens of microseconds.
 const SHORT_BYTES_MAX: usize = 32 << 10;
 /// A scan of this many pages takes well under a millisecond.
 const FAST_SCAN_PAGES: u32 = 1024;
 
 /// D1's error message, verbatim.
-pub(super) const WRONG_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
+pub(super) const WRONG_PARAM_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
 
 /// The state of a running request.
 pub(super) struct Run<'a> {
@@ -34,9 +34,9 @@ pub(super) struct Run<'a> {
     /// The page count after the last write.
     pub(super) pages: Option<u32>,
     /// The last statement, if it wrote. The caller reports its statistics after the commit.
-    pub(super) last_write: Option<Uncommitted>,
+    pub(super) last_write: Option<PendingStatistics>,
     /// The statements are described, and do not run.
-    pub(super) describes: bool,
+    pub(super) describe_only: bool,
     /// All statements so far were only explained or described.
     pub(super) is_dry_run: bool,
     /// All statements so far were PRAGMAs, which end no transaction.
@@ -44,7 +44,7 @@ pub(super) struct Run<'a> {
     /// `PRAGMA check_drops` has run.
     pub(super) drop_check: Option<super::table_drops::DropCheck>,
     /// A script has run its own BEGIN, but not yet its COMMIT.
-    pub(super) has_begun: bool,
+    pub(super) has_open_begin: bool,
     /// A PRAGMA has turned foreign keys off.
     pub(super) skipped_foreign_keys: bool,
     /// A statement has written to the database `temp`.
@@ -61,7 +61,7 @@ impl RunOptions<'_> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(options: RunOptions<'a>, describes: bool) -> Self {
+    pub(super) fn new(options: RunOptions<'a>, describe_only: bool) -> Self {
         Self {
             options,
             statement: 0,
@@ -69,11 +69,11 @@ impl<'a> Run<'a> {
             in_last_text: false,
             pages: None,
             last_write: None,
-            describes,
+            describe_only,
             is_dry_run: true,
             has_only_pragmas: true,
             drop_check: None,
-            has_begun: false,
+            has_open_begin: false,
             skipped_foreign_keys: false,
             had_temporary: false,
             allows_double_quotes: false,
@@ -89,7 +89,7 @@ impl<'a> Run<'a> {
     }
 
     /// Whether a single, uninterruptible step of the statement may block other work for too long.
-    fn may_hang(&self, prepared: &Prepared, params: &[Value]) -> bool {
+    fn may_have_slow_step(&self, prepared: &Prepared, params: &[Value]) -> bool {
         let is_long = |value: &Value| match value {
             Value::Text(text) => text.len() > SHORT_BYTES_MAX,
             Value::Blob(bytes) => bytes.len() > SHORT_BYTES_MAX,
@@ -117,11 +117,11 @@ impl Sql {
         let statement = run.statement;
         run.statement += 1;
         let is_read_only = prepared.is_read_only();
-        run.is_dry_run &= run.describes || prepared.is_explain();
-        run.has_only_pragmas &= run.describes || prepared.facts().pragma;
-        if run.describes {
+        run.is_dry_run &= run.describe_only || prepared.is_explain();
+        run.has_only_pragmas &= run.describe_only || prepared.facts().pragma;
+        if run.describe_only {
             sink.begin_statement();
-            sink.describe(&described(prepared))?;
+            sink.describe(&description_of(prepared))?;
             self.connection.reserve_answer(sink)?;
             return Ok(());
         }
@@ -129,12 +129,12 @@ impl Sql {
         let may_write = !is_read_only || (prepared.is_command() && !is_savepoint);
         if !is_read_only && self.settings.contains_key(QUERY_ONLY) {
             let message = "attempt to write a readonly database".to_owned();
-            return Err(coded(message, Code(Code::READONLY), statement));
+            return Err(error_with_code(message, Code(Code::READONLY), statement));
         }
         if run.options.access == Access::Read && may_write {
             return Err(RunError::NotReadOnly { statement });
         }
-        // Check the schema right here, because the authorizer does not run again for a cached statement.
+        // Check the permission to change the schema here, because the authorizer does not run again for a cached statement.
         let right = Right::Schema;
         if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
@@ -142,9 +142,10 @@ impl Sql {
         // EXPLAIN needs no parameter values. SQLite treats missing ones as NULL.
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
-            return Err(RunError::Sql(own_error(WRONG_COUNT, statement)));
+            return Err(RunError::Sql(own_error(WRONG_PARAM_COUNT, statement)));
         }
-        if (run.is_step_limited() || self.connection.is_urgent()) && run.may_hang(prepared, params)
+        if (run.is_step_limited() || self.connection.is_urgent())
+            && run.may_have_slow_step(prepared, params)
         {
             return Err(RunError::Budget);
         }
@@ -162,14 +163,17 @@ impl Sql {
         self.ran_volatile |= volatile | pragma;
         run.allows_double_quotes &= !sets_double_quotes && !savepoint;
         if !is_read_only {
-            let changed = prepared.facts().vectors.index_changed(&self.connection);
-            self.refuse(statement, changed, |index| {
+            let changed = prepared
+                .facts()
+                .vectors
+                .find_changed_index(&self.connection);
+            self.fail_if_found(statement, changed, |index| {
                 format!("only libSQL changes the tables of the vector index {index}; change the indexed table, or drop the index")
             })?;
         }
         if !is_read_only && self.settings.contains_key(CASE_SENSITIVE_LIKE) {
             let found = like_guard::depends_on_case(&self.connection, &prepared.facts().written);
-            self.refuse(statement, found, |name| {
+            self.fail_if_found(statement, found, |name| {
                 format!("{name} stores results of LIKE, so a write with PRAGMA case_sensitive_like would damage it; turn that off first")
             })?;
         }
@@ -177,7 +181,7 @@ impl Sql {
             self.admit_temporary(is_last && statement == 0, statement, run)?;
         }
         let pages_before = run.pages();
-        // VACUUM and header PRAGMAs always change the file. After a VACUUM it is unreadable until the transaction is recorded.
+        // VACUUM and header PRAGMAs always count as changes. Skip the version check, as SQLite cannot read right after a VACUUM.
         let writes_header = !is_read_only && schema && (vacuum || pragma);
         let schema_before = match is_read_only || !schema || writes_header {
             true => None,
@@ -196,10 +200,10 @@ impl Sql {
         let started = Instant::now();
         let connection = &self.connection;
         let changes_rows = !is_read_only && rows && !schema;
-        let stepped = connection.counting(changes_rows, trigger_calls_changes, || {
+        let stepped = connection.with_counters(changes_rows, trigger_calls_changes, || {
             let mut step_all = || self.step_all(prepared, params, run, statement, sink);
             match vacuum {
-                true => connection.vacuuming(step_all),
+                true => connection.with_vacuum_allowed(step_all),
                 false => step_all(),
             }
         });
@@ -211,7 +215,7 @@ impl Sql {
             connection.report_rows(rows_read, rows_written);
         }
         let steps = prepared.take_steps();
-        let watched = connection.unwatch_nested();
+        let watched = connection.stop_tracing_nested();
         let watched = watched
             .map_err(|code| failure(connection, code, None, statement, "mend a vector index"));
         // Check after a SQL error too, because a failed statement may keep some of its rows.
@@ -234,7 +238,7 @@ impl Sql {
             duration = started.elapsed();
         }
         if sets_double_quotes {
-            self.announce_setting().map_err(RunError::Storage)?;
+            self.bump_schema_version().map_err(RunError::Storage)?;
         }
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;
@@ -251,7 +255,7 @@ impl Sql {
         let last_row_id = self.connection.last_insert_rowid();
         // SQLite's counter is left as it was by a statement that changes no rows.
         let affected = if changes == 0 { 0 } else { prepared.changes() };
-        // An INSERT that did nothing has no rowid. UPDATE and DELETE report that of the connection, as a local one does.
+        // An INSERT reports a rowid only if it added a row. UPDATE and DELETE report the connection's last one, as SQLite does.
         let has_rowid = match prepared.begins_with_insert() {
             true => affected > 0,
             false => changes_rows && (last_row_id != 0 || last_row_id != rowid_before),
@@ -278,7 +282,7 @@ impl Sql {
             inserted: has_rowid.then_some(last_row_id),
         };
         if !is_read_only && is_last {
-            run.last_write = Some(Uncommitted {
+            run.last_write = Some(PendingStatistics {
                 statistics,
                 pages_before,
             });
@@ -305,11 +309,11 @@ impl Sql {
                 "more than {} views would read from each other in a chain; let this one read the tables",
                 view_depth::CHAIN_MAX
             );
-            return Err(coded(message, Code(Code::ERROR), statement));
+            return Err(error_with_code(message, Code(Code::ERROR), statement));
         }
-        self.refuse(
+        self.fail_if_found(
             statement,
-            facts.vectors.index_damaged(connection),
+            facts.vectors.find_damaged_index(connection),
             |index| {
                 format!(
                     "the vector index {index} is damaged; drop its tables, and it is built anew"
@@ -319,7 +323,7 @@ impl Sql {
     }
 
     /// Fails the statement with the message from `why`, if `found` names an index or table.
-    fn refuse(
+    fn fail_if_found(
         &self,
         statement: usize,
         found: Result<Option<String>, Code>,
@@ -402,7 +406,7 @@ impl Sql {
     }
 }
 
-fn described(prepared: &Prepared) -> Description<'_> {
+fn description_of(prepared: &Prepared) -> Description<'_> {
     let columns = 0..prepared.column_count();
     let parameters = 0..prepared.parameter_count();
     Description {

@@ -1,4 +1,4 @@
-//! The limits of one run of statements, and the metadata of its record.
+//! The deadline and step limit for running statements, and the metadata for the resulting transaction.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use tidemark_protocol::{RequestId, Seq};
 #[derive(Clone, Copy, Debug)]
 pub struct Control {
     pub deadline: Instant,
-    /// The run stops with `Budget` after this many steps of SQLite's virtual machine. A caller can thus try a read on its own
-    /// thread, and move the few long ones to a SQL thread.
+    /// The run fails with `Budget` after this many SQLite VM steps. Callers use it to try a read inline first, and retry it on the
+    /// SQL thread pool only if it turns out to be long.
     pub steps_max: Option<u64>,
 }
 

@@ -7,9 +7,9 @@ use std::ffi::CString;
 use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::sql::tokens;
 
-use super::errors::{coded, engine_error, failure};
+use super::errors::{engine_error, error_with_code, failure};
 use super::{RunError, Sql};
-use crate::ffi::{Code, has_much_left_over, refusal};
+use crate::ffi::{Code, refusal, take_memory_growth};
 
 impl Sql {
     /// Loads the schema, unless it is loaded already. Call this before the connection runs SQL.
@@ -40,15 +40,15 @@ impl Sql {
         Ok(())
     }
 
-    /// SQLite adds the columns of each view that a statement reads to the schema. If they take too much memory, this refuses further
-    /// statements, and the next transaction begins without them.
-    pub(super) fn check_columns_of_views(&mut self) -> Result<(), RunError> {
+    /// Limits the memory of views' column lists, which SQLite adds to the parsed schema when it first uses each view. Over the limit,
+    /// statements fail until the next transaction reloads the schema, which frees those lists.
+    pub(super) fn check_view_memory(&mut self) -> Result<(), RunError> {
         let loaded = self.loaded_schema_bytes.ok_or(AnswerLimit::Memory)?;
         let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());
         let is_too_much = |bytes: usize| bytes.saturating_sub(loaded.max(limit)) > limit / 2;
         // The last measurement may be of a change that was rolled back.
         let must_measure = is_too_much(connection.schema_bytes())
-            || connection.has_compiled() && has_much_left_over();
+            || connection.has_compiled() && take_memory_growth();
         if must_measure && is_too_much(connection.measure_schema_now()) {
             self.loaded_schema_bytes = None;
             return Err(AnswerLimit::Memory.into());
@@ -56,8 +56,8 @@ impl Sql {
         Ok(())
     }
 
-    /// Loads the schema, which has this version, and drops the statements of older ones. SQLite would recompile those by
-    /// itself, but their facts would still describe the old views.
+    /// Loads the schema, and clears the statement cache if the schema `version` has changed. SQLite would recompile the cached
+    /// statements itself, but their `StatementFacts` would be stale.
     pub(crate) fn use_schema(&mut self, version: u32) -> Result<(), RunError> {
         self.load_schema()?;
         if self.cached_for_schema.replace(version) != Some(version) {
@@ -74,7 +74,7 @@ impl Sql {
         }
         let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());
         // Remeasure a schema that was over the limit, since part of it may have been dropped.
-        let must_measure = has_much_left_over() || connection.schema_bytes() > limit;
+        let must_measure = take_memory_growth() || connection.schema_bytes() > limit;
         if !must_measure || connection.measure_schema_now() <= limit {
             return Ok(());
         }
@@ -83,6 +83,6 @@ impl Sql {
              triggers, or give the node more memory",
             limit >> 20
         );
-        Err(coded(text, Code(Code::NOMEM), statement))
+        Err(error_with_code(text, Code(Code::NOMEM), statement))
     }
 }

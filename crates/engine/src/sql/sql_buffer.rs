@@ -1,8 +1,8 @@
-//! Gives SQLite a text with a zero byte at its end, without copying all of it.
+//! Passes long SQL text to SQLite through a NUL-terminated sliding window, to avoid copying all of it.
 //!
-//! The text of a request may be a file of 100 MB. SQLite compiles one statement at a time and limits its length, so it needs
-//! only a window of the text. The window starts small, and grows for the few statements that need more. The copy is adapted to
-//! this version of SQLite: all blanks become spaces, and what nests too deeply or would be misread is replaced.
+//! An imported file may have 100 MB, but SQLite compiles only one statement at a time. The window starts small, and grows if a
+//! statement does not fit. The copied text is also patched to work around SQLite's flaws: Unicode spaces become ASCII spaces, numbers
+//! that it would misparse are rewritten, and statements that nest too deeply are turned into errors.
 
 mod binary_input;
 mod misread_numbers;
@@ -40,9 +40,9 @@ pub(crate) struct SqlBuffer<'t> {
     /// Whether the text may contain a number that SQLite parses incorrectly.
     has_misread: bool,
     /// How many bytes from a statement's start the window covers at least.
-    reach: usize,
+    window_len: usize,
     /// The statement length limit plus one, since SQLite needs the extra byte to find a statement too long.
-    reach_max: usize,
+    window_max: usize,
     part: CString,
     /// The offset of `part` in the text.
     start: usize,
@@ -52,12 +52,12 @@ pub(crate) struct SqlBuffer<'t> {
 impl<'t> SqlBuffer<'t> {
     /// Creates a window over `text`, whose statements may have up to `statement_bytes_max` bytes.
     pub(crate) fn new(text: &'t str, statement_bytes_max: usize) -> Self {
-        let reach_max = statement_bytes_max.saturating_add(1);
+        let window_max = statement_bytes_max.saturating_add(1);
         Self {
             text,
             has_misread: text.contains(misread_numbers::MARK),
-            reach: reach_max.min(FIRST_BYTES),
-            reach_max,
+            window_len: window_max.min(FIRST_BYTES),
+            window_max,
             part: CString::default(),
             start: 0,
             end: 0,
@@ -66,9 +66,9 @@ impl<'t> SqlBuffer<'t> {
 
     /// Enlarges the window. Returns false if it already reaches the end of the text or the statement length limit.
     pub(crate) fn grow(&mut self) -> bool {
-        let can = self.end < self.text.len() && self.reach < self.reach_max;
+        let can = self.end < self.text.len() && self.window_len < self.window_max;
         if can {
-            self.reach = self.reach.saturating_mul(8).min(self.reach_max);
+            self.window_len = self.window_len.saturating_mul(8).min(self.window_max);
         }
         can
     }
@@ -76,7 +76,7 @@ impl<'t> SqlBuffer<'t> {
     /// Returns the window from `start`, where a statement begins. If the statement reaches the window's end, call [`SqlBuffer::grow`]
     /// and retry. Fails if the window contains a NUL byte.
     pub(crate) fn at(&mut self, start: usize) -> Result<&CStr, NulError> {
-        let wanted = start.saturating_add(self.reach).min(self.text.len());
+        let wanted = start.saturating_add(self.window_len).min(self.text.len());
         if start < self.start || wanted > self.end {
             let end = wanted.saturating_add(STRIDE_BYTES).min(self.text.len());
             // `end` may split a character, but lies beyond what SQLite reads.
@@ -107,12 +107,12 @@ mod tests {
     #[test]
     fn every_place_shows_a_whole_statement_or_the_end() {
         let text = "\u{e9}x".repeat(STRIDE_BYTES);
-        let reach = 1001;
-        let mut window = SqlBuffer::new(&text, reach - 1);
+        let window_len = 1001;
+        let mut window = SqlBuffer::new(&text, window_len - 1);
         for start in (0..=text.len()).step_by(3 * 7919).chain([text.len()]) {
             let shown = window.at(start).expect("no zero").to_bytes();
             let rest = &text.as_bytes()[start..];
-            assert!(shown.len() >= rest.len().min(reach), "at {start}");
+            assert!(shown.len() >= rest.len().min(window_len), "at {start}");
             assert_eq!(shown, &rest[..shown.len()], "at {start}");
         }
     }

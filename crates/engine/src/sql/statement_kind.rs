@@ -12,8 +12,8 @@ pub(crate) struct StatementKind {
 /// The kinds of statements that the engine treats differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verb {
-    /// CREATE, DROP, ALTER, or ANALYZE, whose samples are part of the parsed schema. libSQL makes and drops the tables of a
-    /// vector index while it *compiles* these.
+    /// A statement that changes the parsed schema: CREATE, DROP, ALTER or ANALYZE. Even *compiling* one can write, because that is
+    /// when libSQL creates and drops the tables of a vector index.
     Define,
     Pragma,
     Vacuum,

@@ -1,13 +1,12 @@
-//! `PRAGMA check_drops`: the statements after it fail as a whole if dropping a table deletes or duplicates rows of another.
+//! Implements `PRAGMA check_drops`, which fails a migration that loses or duplicates rows of other tables around a `DROP TABLE`.
 //!
-//! With foreign keys on, `DROP TABLE` deletes the table's rows first, and so runs the actions of foreign keys and the
-//! triggers of the tables that these reach. A migration may save those rows and copy them back.
+//! With foreign keys on, `DROP TABLE` first deletes the table's rows, which cascades to other tables and fires their triggers. A
+//! careful migration saves the affected rows and copies them back. The check works as follows:
 //!
-//! 1. The tables that a drop can reach are read before and after it. Each that has lost rows or references is a [`Loss`].
-//! 2. A loss is settled once the rows are back, or the table is dropped or emptied without having been read. So rows that later
-//!    statements delete are not blamed on the drop.
-//! 3. A statement that copies rows into such a table, which it has already, is a [`Doubling`].
-//! 4. At the end, an unsettled loss or a row that is still doubled is an error.
+//! 1. Each table that a drop can affect is compared before and after it. Deleted rows or cleared references are a [`LostRows`].
+//! 2. A loss is resolved when the rows are restored, or when the migration drops or empties that table without having copied from it.
+//! 3. Copying rows into an affected table that still has them is a [`DuplicatedRows`].
+//! 4. After the last statement, any unresolved loss or remaining duplicate is an error.
 
 mod contents;
 mod step;
@@ -18,7 +17,7 @@ use std::ffi::CStr;
 use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Value, failure_texts};
 
-use self::contents::Contents;
+use self::contents::TableDigest;
 use self::step::Step;
 use super::RunError;
 use super::errors::{failure, own_error};
@@ -37,15 +36,15 @@ pub(super) struct DropCheck {
     dropped: BTreeSet<String>,
     /// Pairs of a table that a drop could affect, and the dropped table.
     related: Vec<(String, String)>,
-    losses: Vec<Loss>,
-    doublings: Vec<Doubling>,
+    losses: Vec<LostRows>,
+    doublings: Vec<DuplicatedRows>,
 }
 
 #[derive(Debug)]
-struct Loss {
+struct LostRows {
     table: String,
     dropped: String,
-    before: Contents,
+    before: TableDigest,
     /// Rows were deleted. Otherwise only references were cleared.
     has_lost_rows: bool,
     /// A statement copied from the table while its rows were missing.
@@ -53,16 +52,16 @@ struct Loss {
 }
 
 #[derive(Debug)]
-struct Doubling {
+struct DuplicatedRows {
     table: String,
     dropped: String,
-    before: Contents,
+    before: TableDigest,
 }
 
 /// A statement that is about to run, and the current contents of the tables that it may affect.
 pub(super) struct BeforeStatement {
     step: Step,
-    tables: Vec<(String, Contents)>,
+    tables: Vec<(String, TableDigest)>,
 }
 
 impl DropCheck {
@@ -75,10 +74,10 @@ impl DropCheck {
         let step = Step::of(sql);
         let read = || -> Result<_, Code> {
             let mut tables = Vec::new();
-            for name in self.at_risk(connection, &step)? {
+            for name in self.tables_at_risk(connection, &step)? {
                 let contents = match self.loss_of(&name) {
                     Some(loss) => Some(loss.before.clone()),
-                    None => Contents::read(connection, &name)?,
+                    None => TableDigest::read(connection, &name)?,
                 };
                 tables.extend(contents.map(|contents| (name, contents)));
             }
@@ -88,21 +87,25 @@ impl DropCheck {
         Ok(BeforeStatement { step, tables })
     }
 
-    fn at_risk(&self, connection: &Connection, step: &Step) -> Result<BTreeSet<String>, Code> {
+    fn tables_at_risk(
+        &self,
+        connection: &Connection,
+        step: &Step,
+    ) -> Result<BTreeSet<String>, Code> {
         if let Step::Drop(table) = step {
-            return reached_from(connection, table);
+            return affected_tables(connection, table);
         }
         let Step::Copy(copy) = step else {
             return Ok(BTreeSet::new());
         };
-        // Saved rows come from a third table. Rows that are made from the rebuilt table, or from the target, are new.
+        // Only a copy from a table other than the target or a dropped one counts as restoring saved rows.
         let is_third = |source: &String| *source != copy.table && !self.dropped.contains(source);
         if self.cause(&copy.table).is_none() || !copy.sources.iter().any(is_third) {
             return Ok(BTreeSet::new());
         }
         let mut tables = BTreeSet::from([copy.table.clone()]);
         if copy.replaces || self.loss_of(&copy.table).is_some() {
-            tables.extend(reached_from(connection, &copy.table)?);
+            tables.extend(affected_tables(connection, &copy.table)?);
         }
         Ok(tables)
     }
@@ -114,11 +117,15 @@ impl DropCheck {
         watched: BeforeStatement,
         statement: usize,
     ) -> Result<(), RunError> {
-        let noted = self.note(connection, watched);
+        let noted = self.record_effects(connection, watched);
         noted.map_err(|code| failure(connection, code, None, statement, DOING))
     }
 
-    fn note(&mut self, connection: &Connection, watched: BeforeStatement) -> Result<(), Code> {
+    fn record_effects(
+        &mut self,
+        connection: &Connection,
+        watched: BeforeStatement,
+    ) -> Result<(), Code> {
         match watched.step {
             Step::Drop(dropped) => {
                 self.discard_loss(&dropped);
@@ -139,7 +146,7 @@ impl DropCheck {
                         continue;
                     };
                     if before.is_doubled_in(&now) {
-                        self.doublings.push(Doubling {
+                        self.doublings.push(DuplicatedRows {
                             table,
                             dropped: dropped.clone(),
                             before,
@@ -151,7 +158,7 @@ impl DropCheck {
                 for loss in &mut self.losses {
                     loss.was_read |= loss.table != copy.table && copy.names.contains(&loss.table);
                 }
-                self.settle(connection, Some(&copy.table))?;
+                self.resolve_losses(connection, Some(&copy.table))?;
             }
             Step::Rename { from, to } => {
                 let losses = self.losses.iter_mut().map(|it| &mut it.table);
@@ -162,7 +169,7 @@ impl DropCheck {
                         table.clone_from(&to);
                     }
                 }
-                self.settle(connection, Some(&to))?;
+                self.resolve_losses(connection, Some(&to))?;
             }
             Step::RenameColumn { table, from, to } => {
                 for loss in self.losses.iter_mut().filter(|it| it.table == table) {
@@ -174,7 +181,7 @@ impl DropCheck {
         Ok(())
     }
 
-    fn loss_of(&self, table: &str) -> Option<&Loss> {
+    fn loss_of(&self, table: &str) -> Option<&LostRows> {
         self.losses.iter().find(|loss| loss.table == table)
     }
 
@@ -189,12 +196,12 @@ impl DropCheck {
         self.losses.retain(|it| it.table != table || it.was_read);
     }
 
-    fn note_loss(&mut self, table: &str, dropped: &str, before: Contents, now: &Contents) {
+    fn note_loss(&mut self, table: &str, dropped: &str, before: TableDigest, now: &TableDigest) {
         let has_lost_rows = now.count < before.count;
         if let Some(loss) = self.losses.iter_mut().find(|it| it.table == table) {
             loss.has_lost_rows |= has_lost_rows;
         } else if has_lost_rows || before.cleared_in(now).is_some() {
-            self.losses.push(Loss {
+            self.losses.push(LostRows {
                 table: table.to_owned(),
                 dropped: dropped.to_owned(),
                 before,
@@ -204,12 +211,16 @@ impl DropCheck {
         }
     }
 
-    /// Discards the losses whose rows have been restored. Rows written directly to `target` may have been converted. Rows written by
-    /// a trigger must be identical, because they could be blank replacements.
-    fn settle(&mut self, connection: &Connection, target: Option<&str>) -> Result<(), Code> {
+    /// Discards the losses whose rows have been restored. In `target`, the table just written, similar rows suffice, as a migration
+    /// may convert values. Other tables need identical rows, since a trigger may only have inserted blank replacements.
+    fn resolve_losses(
+        &mut self,
+        connection: &Connection,
+        target: Option<&str>,
+    ) -> Result<(), Code> {
         for loss in std::mem::take(&mut self.losses) {
             let before = &loss.before;
-            let is_back = |now: Contents| {
+            let is_back = |now: TableDigest| {
                 let is_converted = target == Some(loss.table.as_str()) && before.resembles(&now);
                 let has_rows = !loss.has_lost_rows || before.is_within(&now) || is_converted;
                 has_rows && before.cleared_in(&now).is_none()
@@ -228,7 +239,7 @@ impl DropCheck {
         connection: &Connection,
         statement: usize,
     ) -> Result<(), RunError> {
-        let harm = self.harm(connection);
+        let harm = self.find_problems(connection);
         let harm = harm.map_err(|code| failure(connection, code, None, statement, DOING))?;
         if harm.is_empty() {
             return Ok(());
@@ -238,13 +249,13 @@ impl DropCheck {
         Err(RunError::Sql(own_error(&message, statement)))
     }
 
-    fn harm(&mut self, connection: &Connection) -> Result<BTreeSet<String>, Code> {
-        self.settle(connection, None)?;
+    fn find_problems(&mut self, connection: &Connection) -> Result<BTreeSet<String>, Code> {
+        self.resolve_losses(connection, None)?;
         let mut harm = BTreeSet::new();
         for loss in &self.losses {
             let (table, dropped, before) = (&loss.table, &loss.dropped, &loss.before);
             let now = before.read_again(connection, table)?;
-            let has_rows = |now: &&Contents| !loss.has_lost_rows || now.count >= before.count;
+            let has_rows = |now: &&TableDigest| !loss.has_lost_rows || now.count >= before.count;
             let cleared = now.as_ref().filter(has_rows);
             harm.insert(match cleared.and_then(|now| before.cleared_in(now)) {
                 Some((column, had, has)) => format!(
@@ -272,7 +283,7 @@ impl DropCheck {
 }
 
 /// Returns the other tables and views that a change of this table can reach, through any number of keys and triggers.
-fn reached_from(connection: &Connection, table: &str) -> Result<BTreeSet<String>, Code> {
+fn affected_tables(connection: &Connection, table: &str) -> Result<BTreeSet<String>, Code> {
     let mut reached = BTreeSet::from([table.to_owned()]);
     let mut unvisited = vec![table.to_owned()];
     while let Some(name) = unvisited.pop() {

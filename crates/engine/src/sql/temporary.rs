@@ -1,15 +1,14 @@
-//! Temporary tables, views, indexes and triggers, which end with their transaction.
+//! Limits temporary tables, views, indexes and triggers to one transaction, because clients share the connection that holds them.
 //!
-//! SQLite keeps them in the database `temp` of the connection, which all clients share. Making one is a write, so only the owner
-//! ever has any. When the transaction has ended, the engine closes `temp`, which deletes its file. None of its pages passes
-//! through the WAL, so no record has them.
+//! Creating one counts as a write, so they exist only on the writing connection. After the transaction the engine closes SQLite's
+//! `temp` database, which deletes its file. Its pages bypass the WAL, and are never replicated.
 
 use std::ffi::{CStr, CString};
 
 use tidemark_protocol::transaction::{RECORD_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, Rules};
 
-use super::errors::{coded, failure};
+use super::errors::{error_with_code, failure};
 use super::run::Run;
 use super::{RunError, Sql, engine_error};
 use crate::error::{EngineError, SqlError};
@@ -37,10 +36,10 @@ fn bytes_max(rules: Rules) -> usize {
 }
 
 impl Sql {
-    /// Admits a client's statement that writes to `temp`.
+    /// Checks a statement that creates or fills a temporary object, and prepares `temp` for it.
     ///
-    /// A client with a connection expects the object to outlive the statement. If nothing can use it, the statement is refused:
-    /// otherwise the client's next statement would miss a trigger, or reach an ordinary table of the same name.
+    /// It is refused if a client with a persistent connection sends it alone, outside a transaction. The object would vanish at once,
+    /// so that client's next statement would silently miss a trigger, or use an ordinary table of the same name.
     pub(super) fn admit_temporary(
         &mut self,
         is_alone: bool,
@@ -51,7 +50,11 @@ impl Sql {
         if is_alone && policy.is_connected && !policy.stays_open && policy.rules == Rules::Request {
             let message = "not authorized: a temporary object ends with its transaction, and this transaction has no other \
                            statement; create it and use it between one BEGIN and COMMIT";
-            return Err(coded(message.to_owned(), Code(Code::AUTH), statement));
+            return Err(error_with_code(
+                message.to_owned(),
+                Code(Code::AUTH),
+                statement,
+            ));
         }
         run.had_temporary = true;
         self.open_temporary().map_err(RunError::Storage)
@@ -102,7 +105,7 @@ impl Sql {
         let message = format!(
             "a temporary table or view may not hide the virtual table {name}; give one of the two another name"
         );
-        Err(coded(message, Code(Code::ERROR), statement))
+        Err(error_with_code(message, Code(Code::ERROR), statement))
     }
 
     /// Adds a hint about temporary objects to an error. `had_earlier` is true if an earlier request created some.

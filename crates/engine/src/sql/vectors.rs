@@ -2,8 +2,8 @@
 //!
 //! An index `i` keeps its graph in the ordinary table `i_shadow`, one block for each row. `libsql_vector_meta_shadow` describes the
 //! layout of the blocks. libSQL does not validate a block, so a wrong number of neighbours causes an out-of-bounds access. Clients
-//! therefore may not change the table of an existing index. A dump may create an index over existing tables, which are then validated
-//! here first. A dump also adds its indexes to the table of layouts, and after that all indexes are validated.
+//! therefore may not change the table of an existing index. An imported dump supplies these tables itself, so the blocks are
+//! validated whenever an index is created or a layout row is inserted.
 
 mod duplicates;
 
@@ -40,8 +40,8 @@ pub(crate) struct VectorChanges {
 }
 
 impl VectorChanges {
-    /// Records an authorizer action, ignoring libSQL's own writes to shadow tables. These follow the action that creates or drops an
-    /// index or its table, except for `DROP INDEX`, which they precede.
+    /// Records an authorizer action, but ignores libSQL's own writes to shadow tables. They are recognised by their order: they come
+    /// after the statement's CREATE or DROP action (`is_after_schema`), or before a `DROP INDEX` action.
     pub(crate) fn note(&mut self, action: &Action<'_>, is_after_schema: bool) {
         let table = match action.code {
             c::SQLITE_DROP_INDEX => {
@@ -89,7 +89,10 @@ impl VectorChanges {
     }
 
     /// The vector index whose table the statement is about to change.
-    pub(crate) fn index_changed(&self, connection: &Connection) -> Result<Option<String>, Code> {
+    pub(crate) fn find_changed_index(
+        &self,
+        connection: &Connection,
+    ) -> Result<Option<String>, Code> {
         if self.changed.is_empty() {
             return Ok(None);
         }
@@ -102,7 +105,10 @@ impl VectorChanges {
     }
 
     /// Returns a vector index whose blocks do not match its metadata, if the statement created it or added metadata.
-    pub(crate) fn index_damaged(&self, connection: &Connection) -> Result<Option<String>, Code> {
+    pub(crate) fn find_damaged_index(
+        &self,
+        connection: &Connection,
+    ) -> Result<Option<String>, Code> {
         if !self.is_vector_index && !self.writes_meta {
             return Ok(None);
         }
@@ -128,8 +134,8 @@ pub(crate) fn deletes_node(action: &Action<'_>) -> bool {
     action.code == c::SQLITE_DELETE && action.first.is_some_and(is_shadow)
 }
 
-/// The authorizer during VACUUM. libSQL rebuilds each vector index and writes its metadata row. It then also copies the old rows
-/// without checking the primary key, which corrupts that table. So the copy is skipped.
+/// The authorizer used during VACUUM, to work around a libSQL bug. libSQL writes a new metadata row for each vector index, and then
+/// also copies the old rows, creating duplicate primary keys. This authorizer makes it skip that copy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Vacuum {
     /// libSQL just ran CREATE TABLE for the metadata table, as it does before each new row that it writes.
@@ -137,7 +143,7 @@ pub(crate) struct Vacuum {
 }
 
 impl Vacuum {
-    pub(crate) fn judge(&mut self, action: &Action<'_>) -> Verdict {
+    pub(crate) fn check_action(&mut self, action: &Action<'_>) -> Verdict {
         match (action.code, action.first) {
             (c::SQLITE_CREATE_TABLE, Some(META)) => self.expects_row = true,
             (c::SQLITE_INSERT, Some(META)) if self.expects_row => self.expects_row = false,
@@ -155,7 +161,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
     )?;
     let mut names = Vec::new();
     while all.step()? == Step::Row {
-        if all.text(1).is_some_and(|sql| calls_marker(&sql)) {
+        if all.text(1).is_some_and(|sql| defines_vector_index(&sql)) {
             names.extend(all.text(0));
         }
     }
@@ -163,7 +169,7 @@ fn indexes(connection: &Connection) -> Result<Vec<String>, Code> {
 }
 
 /// Whether an index's SQL calls `libsql_vector_idx`, rather than merely containing that name.
-pub(super) fn calls_marker(sql: &str) -> bool {
+pub(super) fn defines_vector_index(sql: &str) -> bool {
     let tokens: Vec<&str> = tokens(sql).map(|token| token.text).collect();
     let is_call = |three: &[&str]| {
         three[0] == "(" && unquoted(three[1]).eq_ignore_ascii_case(VECTOR_INDEX) && three[2] == "("

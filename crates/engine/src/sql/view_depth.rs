@@ -1,5 +1,4 @@
-//! The guard against views that read from each other in a chain: SQLite resolves each inside of the one before, and
-//! several thousand exhaust the stack.
+//! Limits how deeply views may select from other views. SQLite expands them recursively, and thousands overflow the stack.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::CStr;

@@ -1,26 +1,20 @@
-//! Dirty pages are applied pages that are still only in memory.
+//! A write-back cache for *dirty pages*: committed pages that are not in the WAL yet.
 //!
-//! A busy database changes the same pages again and again. On a voter the log makes each change durable, so the files need only
-//! the last image. The owner keeps that image here, and later writes all dirty pages as one WAL transaction: before a
-//! checkpoint, when there are too many, or when its caller asks.
+//! A busy database rewrites the same pages many times. The Raft log already makes each change durable, so only a page's latest
+//! version must reach the WAL. All dirty pages are written as one WAL transaction: before a checkpoint, when there are too many, or
+//! on request.
 //!
-//! # What readers see
+//! A reader sees a WAL snapshot plus the dirty pages as of the start of its read. The map is copy-on-write, so an old version of a
+//! page lives until its last reader ends.
 //!
-//! A snapshot is a snapshot of the WAL, and the dirty pages on top of it. The map is persistent: a reader keeps the one that it
-//! began with, and an old image is freed when its last reader ends.
-//!
-//! # What is on disk when
-//!
-//! The files change only by whole WAL transactions, each with its entry in the journal. So they always hold a state that the
-//! database went through, no older than the durable one, and the WAL repairs a page that a checkpoint tore. A crash loses the
-//! dirty pages, as a power loss may lose the end of the WAL. The log has their transactions, because it is purged only up to
-//! the durable position.
+//! A crash loses the dirty pages, and leaves the files at an earlier committed state. Replaying the Raft log restores them, because
+//! that log is purged only up to the position that is durable in the files.
 
 use rpds::RedBlackTreeMapSync;
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Transaction};
 
-/// The most dirty pages of one database: 16 MiB. Its writes wait while they are written.
+/// The most dirty pages of one database (16 MiB). This bounds how long flushing them blocks new writes.
 const PAGES_MAX: usize = 4096;
 
 struct Image {
@@ -28,9 +22,9 @@ struct Image {
     _memory: Reservation,
 }
 
-/// The dirty pages of one state. A clone shares them.
+/// The dirty pages of one snapshot. Clones are cheap, and share the pages.
 ///
-/// Pages beyond the state's end may remain. Nobody reads them, and a transaction has every page by which it grows the database.
+/// Pages past the end of a truncated database may remain. They are never read, and are overwritten if the database grows again.
 #[derive(Clone, derive_more::Debug)]
 #[debug("DirtyPages({:?})", self.len())]
 pub(crate) struct DirtyPages(RedBlackTreeMapSync<PageNo, Image>);

@@ -8,7 +8,7 @@ use tidemark_host::budget::{Budget, Excess, Scan};
 use crate::Database;
 
 /// One scan closes at most this many databases. Each may sync several files, and the next scan waits for that.
-const CLOSED_MAX: usize = 1024;
+const CLOSES_PER_SCAN_MAX: usize = 1024;
 
 /// The rule for closing idle databases. Time is counted in scans, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,10 +20,8 @@ pub struct IdleRule {
 }
 
 impl IdleRule {
-    /// Picks the databases to close. `open` has the number of the scan after each one's last use, and `excess` is the share of them
-    /// that the node has no memory for.
-    ///
-    /// A database that was used since the last scan stays open, because it would be reopened at once.
+    /// Picks the databases to close in scan number `now`. `open` pairs each database with the number of the first scan after its last
+    /// use. `excess` is the fraction to close to free memory. A database used since the last scan is never picked.
     pub fn pick<T>(
         &self,
         now: u64,
@@ -37,10 +35,10 @@ impl IdleRule {
             .into_iter()
             .enumerate()
             .filter(move |(at, (used_at, _))| {
-                let looks = now.saturating_sub(*used_at);
-                looks > scans_max || (*at < excess && looks > 1)
+                let idle_scans = now.saturating_sub(*used_at);
+                idle_scans > scans_max || (*at < excess && idle_scans > 1)
             });
-        due.map(|(_, (_, one))| one).take(CLOSED_MAX)
+        due.map(|(_, (_, one))| one).take(CLOSES_PER_SCAN_MAX)
     }
 }
 
@@ -70,8 +68,9 @@ impl LastUse {
     }
 }
 
-/// Closes the least recently used readers, as far as the scan asks. Returns the databases whose owner should
-/// [disconnect](crate::Owner::disconnect) too. A connection that was used since the last scan stays.
+/// Closes the least recently used fraction of connections that `scan` specifies, except any used since the last scan. Read
+/// connections are closed here. Returns the databases whose writing connection the caller should
+/// [disconnect](crate::Owner::disconnect).
 pub fn close_idle_connections<T>(scan: Scan, open: &[(Arc<Database>, T)]) -> Vec<&T> {
     let mut connections = Vec::new();
     for one in open {

@@ -1,33 +1,25 @@
-//! The known hash of each page, for every state that a connection may still read.
+//! Detects disk corruption by checking each page read from `main.db` or its WAL against its expected hash.
 //!
-//! Every page from `main.db` or its WAL is compared with its hash before it is used. That covers SQLite's reads on all
-//! connections, snapshots, and the pages that a checkpoint copies. A page in SQLite's cache is not read again, so it costs
-//! nothing. The hashes come from the transactions' pages, or from [what opening identified](crate::files::hash_file).
+//! The check covers all connections, snapshots and checkpoints, but not hits in SQLite's page cache. The expected hashes are [loaded
+//! or computed at open](crate::files::hash_file), and updated by each transaction. After the first mismatch, all statements on the
+//! open database fail. Committed transactions are still applied, because they only overwrite whole pages.
 //!
-//! The first mismatch marks the database as damaged for as long as it is open. It then answers no statement. It still applies
-//! committed transactions, because they hold whole pages and do not depend on the files.
+//! # Older snapshots
 //!
-//! # Why an intact page never differs
+//! Readers on older snapshots need older hashes. So each applied batch of transactions gets a *version* number, and the table keeps
+//! the newest hashes plus those that each version replaced. These rules prevent false alarms:
 //!
-//! Each apply makes a new *version*. The table has the hashes of the newest version. For each page that a version
-//! replaced or cut off, it also has the hash from before.
+//! 1. The writer adds a version's hashes **before** it writes the WAL frames, so every visible page has its hash. If that write
+//!    fails, readers stay on the previous version, and further writes are refused.
+//! 2. A reader gets its version with its snapshot ([`crate::state::shared`]). It expects the old hash saved by the first later
+//!    version that changed the page, or else the newest hash. Saving the old hash and setting the new one happen under one lock.
+//! 3. A page has the same hash in the WAL and in the database file, so checkpoints do not affect readers.
+//! 4. The writing connection ends its transaction before each apply, so it always expects the newest version.
+//! 5. A checkpoint may copy any version of a page, depending on the open readers. So it accepts any stored hash of that page.
+//! 6. Old hashes are dropped when the WAL restarts. By then every open snapshot is at the old WAL's last version or later, so only
+//!    the hashes of earlier versions go.
 //!
-//! 1. The owner adds a version **before** it writes the frames. So no connection sees a page whose hash is not here yet. If the
-//!    write fails, readers stay at the version before, and the owner refuses everything.
-//! 2. A reader learns its version together with its position ([`crate::state::shared`]). The hash of a page is the one that the first
-//!    later version replaced, or else the newest. This also holds while a version is half added: a page's old hash is stored under
-//!    the same lock that changes it.
-//! 3. SQLite gives a reader the page of its snapshot, whether from the WAL or the file. A checkpoint moves pages between the
-//!    two and changes no state. So the table does not care where a page lies.
-//! 4. The owner ends its transaction before each apply. It reads the files only for pages that its overlay lacks, so it
-//!    always expects the newest version.
-//! 5. A checkpoint copies a page as one of the states since the WAL began has it. Readers decide which. So it accepts any hash that
-//!    the table has for the page. A damaged frame has none of them, and does not reach the file.
-//! 6. Old hashes go when the WAL starts over. SQLite does that only when the file has every frame, and it copies no frame past
-//!    an open snapshot. So a snapshot that is still open has the last state of the old WAL, perhaps with dirty pages on
-//!    top. That version and all later ones stay.
-//!
-//! So the old hashes grow by at most one entry for each page of a transaction, until a checkpoint lets the WAL start over.
+//! Between WAL restarts, the table thus grows by at most one entry per page written.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -42,7 +34,7 @@ use crate::files::HASHES;
 use crate::files::hash::{Change, PageHashes, page_hash};
 use crate::sabotage;
 
-/// The most pages updated per lock acquisition, since waiting readers block threads that other work needs.
+/// The most hashes updated per lock acquisition, so that readers on Tokio workers are blocked only briefly.
 const PAGES_AT_ONCE: usize = 1024;
 /// The most hashes copied per lock acquisition, since the owner waits for the lock.
 const HASHES_AT_ONCE: usize = 16_384;
@@ -130,8 +122,8 @@ impl KnownHashes {
         self.table.write().version = version;
     }
 
-    /// Returns the pages that changed since the last call, with their hashes in `version`, which has `pages` pages. The next
-    /// call also returns what later versions have changed.
+    /// Returns the pages changed since the last call, with their hashes as of `version`, whose page count is `pages`. Pages that have
+    /// changed again after `version` stay marked for the next call.
     pub(crate) fn take_changed(&self, version: Version, pages: u32) -> Vec<(PageNo, u64)> {
         let changed = self.table.write().newest.take_changed();
         let mut taken = Vec::new();
@@ -184,7 +176,7 @@ impl KnownHashes {
             0 => "main.db",
             _ => "main.db-wal",
         };
-        Err(self.differs(page, file, hash, expected))
+        Err(self.report_mismatch(page, file, hash, expected))
     }
 
     /// Fails unless a checkpoint may write this page to the database file.
@@ -200,7 +192,7 @@ impl KnownHashes {
         {
             return Ok(());
         }
-        Err(self.differs(page, "main.db-wal", hash, newest))
+        Err(self.report_mismatch(page, "main.db-wal", hash, newest))
     }
 
     /// Describes the first damage that was found.
@@ -229,7 +221,7 @@ impl KnownHashes {
     }
 
     #[cold]
-    fn differs(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> Code {
+    fn report_mismatch(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> Code {
         self.mark_damaged(&format!(
             "page {page} in {file} has hash {hash:016x}, expected {expected:016x}"
         ))

@@ -1,10 +1,9 @@
-//! Notifies listeners of the committed transactions that a local copy of a database applies.
+//! Notifies listeners, such as change streams, of the committed transactions that this node applies to a database.
 //!
-//! Voters and replicas apply through the same code, so a listener gets the same calls on both, and nothing uncommitted. It receives a
-//! [`Batch`] before any reader sees it. So it has received every state that it can view, unless the copy *jumped*: it was replaced by
-//! an image, or repaired. A listener detects a jump by a published position that its batches do not lead to.
+//! On voters and replicas alike, a listener receives each [`Batch`] of transactions before readers can see it. The exception is a
+//! *jump*, when the database is repaired or replaced with a peer's copy: the listener then gets a new position without any batch.
 //!
-//! Listeners belong to the node and not to the open files. So they keep no database open, and remain when an idle one closes.
+//! Listeners are registered with the node, so they do not keep a database open, and survive when an idle one is closed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,10 +19,10 @@ use crate::state::shared::Shared;
 
 /// Receives a database's applied transactions. Both methods block the database's writes, so they must be quick.
 pub trait Listener: Send + Sync + 'static {
-    /// Readers are about to see these transactions.
+    /// Called just before the transactions become visible to readers.
     fn applying(&self, batch: &Arc<Batch>);
 
-    /// Readers now see this state. It is `None` for an unidentified copy.
+    /// Called when readers see a new position. `None` means that the files match no known position.
     fn published(&self, position: Option<Position>);
 }
 
@@ -100,14 +99,14 @@ impl Database {
 
 impl Shared {
     /// Returns this database's listeners, or `None` if it has none.
-    pub(crate) fn listening(&self) -> Option<List> {
+    pub(crate) fn active_listeners(&self) -> Option<List> {
         let listeners = self.listeners.get().filter(|all| !all.is_empty())?;
         listeners.by_database.read().get(&self.id).cloned()
     }
 
     /// Notifies listeners of the current position, without the transactions that led to it.
     pub(crate) fn publish_jump(&self) {
-        for listener in self.listening().iter().flat_map(|list| list.iter()) {
+        for listener in self.active_listeners().iter().flat_map(|list| list.iter()) {
             listener.published(self.position());
         }
     }

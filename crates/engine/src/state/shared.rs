@@ -1,21 +1,17 @@
-//! The state that a database's owner and readers share: the applied position, and the position of each recent WAL snapshot.
+//! The state shared by a database's writing connection (the owner) and its readers.
 //!
-//! A [`WalKey`], the WAL's generation and last frame, identifies a snapshot. After each apply, the owner records the new key
-//! with its position, and readers look their key up. A snapshot becomes visible shortly before it is recorded. The owner
-//! announces that gap ([`Shared::inject`]), and a reader whose key may be too new waits for the next record. A key that is
-//! still missing is too old: the reader was suspended for more than [`SNAPSHOTS_KEPT`] applies, and takes a new snapshot. So
-//! the position of an answer is always exact.
+//! Each read must report the exact position of its snapshot, but SQLite identifies a snapshot only by a [`WalKey`]: the WAL's salt
+//! and last frame. So after each write the owner publishes the new key with its position, and readers look their key up. It can be
+//! missing in three cases:
 //!
-//! An apply that only adds [dirty pages](crate::state::dirty_pages) leaves the key as it is, and replaces its record. Once these pages
-//! are written, that key is too old as well.
+//! - The key is too new, as frames become visible just before it is published. The owner flags that window ([`Shared::begin_wal_change`]), and
+//!   the reader waits until the key is published. It never waits out a following checkpoint, because Raft shares its thread.
+//! - The key is too old, as only the last [`SNAPSHOTS_KEPT`] are kept. The reader takes a new snapshot.
+//! - The WAL has just restarted with a new salt, and is still empty. The reader uses the previous WAL's last position.
 //!
-//! Readers share their threads with other work, including consensus. So they wait only for the record, not until the owner is
-//! done. The owner may continue straight into a checkpoint, which syncs the whole database.
-//!
-//! A key stays valid after a full backfill, because a reader of the database file keeps the last WAL header. The generation
-//! changes when an apply starts the WAL over, or in a truncating checkpoint, which the owner announces like an apply. A reader
-//! may see the new generation while it is empty, long before a large apply ends. It does not wait then: it sees the last state
-//! of the previous generation.
+//! A write that only adds [dirty pages](crate::state::dirty_pages) in memory keeps the key, and updates its position. Once those
+//! pages are flushed, that key counts as too old. A checkpoint changes the key only if it truncates the WAL, and then publishes it
+//! like a write.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -51,7 +47,7 @@ pub(crate) struct Shared {
     recorded: Condvar,
     pub(crate) files: Arc<SqliteFiles>,
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
-    /// The owner holds this while it applies, from before it looks for listeners.
+    /// Held for a whole apply, including the lookup of listeners, so that a new listener can wait for a running apply.
     pub(crate) applying: Mutex<()>,
     pub(crate) owner_use: LastUse,
     /// Keeps the directory marked as open until the last user of the files is gone.
@@ -77,7 +73,7 @@ struct VisibleState {
     /// The dirty pages of the newest snapshot.
     dirty: DirtyPages,
     /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
-    injecting: bool,
+    changing_wal: bool,
     /// Counts the calls of `record`.
     records: u64,
     /// The number of readers that wait for the next call of `record`.
@@ -87,7 +83,7 @@ struct VisibleState {
 
 /// A guard that marks the WAL as being changed, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct InjectGuard<'s>(&'s Shared);
+pub(crate) struct WalChangeGuard<'s>(&'s Shared);
 
 impl Shared {
     pub(crate) fn new(
@@ -146,11 +142,11 @@ impl Shared {
         self.known.damage().is_some()
     }
 
-    pub(crate) fn unreadable(&self) -> ReadError {
+    pub(crate) fn damaged_error(&self) -> ReadError {
         ReadError::Damaged { database: self.id }
     }
 
-    pub(crate) fn poisoned(&self, reason: &str) -> EngineError {
+    pub(crate) fn poisoned_error(&self, reason: &str) -> EngineError {
         let (database, reason) = (self.id, reason.to_owned());
         EngineError::Poisoned { database, reason }
     }
@@ -169,11 +165,11 @@ impl Shared {
         self.visible.lock().pages
     }
 
-    /// Announces that the WAL is about to change. Keep the guard until after [`Shared::record`]. There is only one owner, so
-    /// changes do not overlap.
-    pub(crate) fn inject(&self) -> InjectGuard<'_> {
-        self.visible.lock().injecting = true;
-        InjectGuard(self)
+    /// Flags that the WAL is about to change, so that a reader with an unknown snapshot waits for its position. Keep the guard until
+    /// after [`Shared::record`]. Only the single writer calls this, so guards never overlap.
+    pub(crate) fn begin_wal_change(&self) -> WalChangeGuard<'_> {
+        self.visible.lock().changing_wal = true;
+        WalChangeGuard(self)
     }
 
     /// Whether some applied pages are only in memory.
@@ -181,7 +177,7 @@ impl Shared {
         !self.visible.lock().dirty.is_empty()
     }
 
-    /// Records the position of the snapshot `key`, which has all applied pages. It is `None` for an unidentified state.
+    /// Publishes the position of the WAL snapshot `key`, with no dirty pages on top. `None` means that it is unknown.
     pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
         self.record_dirty(key, position, pages, DirtyPages::default());
     }
@@ -208,13 +204,13 @@ impl Shared {
     pub(crate) fn locate(&self, key: WalKey) -> Option<(SnapshotInfo, DirtyPages)> {
         let mut visible = self.visible.lock();
         let found = visible.find(key);
-        if found.is_some() || !visible.injecting || !visible.may_be_unrecorded(key) {
+        if found.is_some() || !visible.changing_wal || !visible.may_be_unrecorded(key) {
             return found;
         }
         let before = visible.records;
         visible.waiting += 1;
         self.recorded.wait_while(&mut visible, |visible| {
-            visible.injecting && visible.records == before
+            visible.changing_wal && visible.records == before
         });
         visible.waiting -= 1;
         visible.find(key)
@@ -274,10 +270,10 @@ impl VisibleState {
     }
 }
 
-impl Drop for InjectGuard<'_> {
+impl Drop for WalChangeGuard<'_> {
     fn drop(&mut self) {
         let mut visible = self.0.visible.lock();
-        visible.injecting = false;
+        visible.changing_wal = false;
         self.0.wake(&visible);
     }
 }
@@ -313,15 +309,15 @@ mod tests {
         let directory = TempDir::new().expect("a directory");
         let shared = shared(directory.path());
         shared.record(WalKey::at(7, 3), Some(at(1)), 10);
-        let injecting = shared.inject();
+        let changing_wal = shared.begin_wal_change();
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 9)));
             while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
             shared.record(WalKey::at(7, 9), Some(at(2)), 11);
-            drop(injecting);
-            let checkpoint = shared.inject();
+            drop(changing_wal);
+            let checkpoint = shared.begin_wal_change();
             let seen = reader.join().expect("a reader").expect("recorded");
             assert_eq!((seen.position, seen.pages), (at(2), 11));
             assert_eq!(
@@ -332,13 +328,13 @@ mod tests {
             drop(checkpoint);
         });
         // A reader whose snapshot is never recorded waits until the owner has finished changing the WAL.
-        let injecting = shared.inject();
+        let changing_wal = shared.begin_wal_change();
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 12)));
             while shared.visible.lock().waiting == 0 {
                 std::thread::yield_now();
             }
-            drop(injecting);
+            drop(changing_wal);
             assert_eq!(reader.join().expect("a reader"), None);
         });
     }
@@ -351,7 +347,7 @@ mod tests {
         shared.record(WalKey::at(7, 3), Some(at(1)), 10);
         shared.record(WalKey::at(7, 8), Some(at(2)), 11);
 
-        let injecting = shared.inject();
+        let changing_wal = shared.begin_wal_change();
         let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
         assert_eq!(
             (seen.position, seen.pages),
@@ -363,7 +359,7 @@ mod tests {
         assert_eq!((seen.position, seen.pages), (at(2), 11), "and when it is");
         let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
         assert_eq!(seen.position, at(3));
-        drop(injecting);
+        drop(changing_wal);
 
         // Only the empty start of the next generation is inferred.
         assert_eq!(locate(&shared, WalKey::at(9, 1)), None);

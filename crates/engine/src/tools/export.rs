@@ -27,15 +27,15 @@ use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
 
 impl Database {
-    /// Writes the newest applied state to `output`, and returns its position. Fails if the output refuses more, or if the
-    /// deadline passes while SQLite works. The output bounds its own waits.
+    /// Writes the database as SQL to `output`, and returns the exported position. Fails if `output` is closed or the deadline passes.
+    /// The deadline does not interrupt a blocked `output`, which needs its own timeout.
     pub fn export(
         &self,
         options: &DumpOptions,
         deadline: Instant,
         output: DumpOutput,
     ) -> Result<Position, ExportError> {
-        let damaged = || self.shared().unreadable();
+        let damaged = || self.shared().damaged_error();
         self.position().ok_or_else(damaged)?;
         let shared = self.shared();
         let control = Control::until(deadline);
@@ -69,7 +69,7 @@ fn dump(
     let statements = dump.statements();
     if !statements.is_empty() {
         let ran = read(sql, &statements, control, &mut dump);
-        if dump.is_unwanted() {
+        if dump.is_output_closed() {
             return Err(ExportError::Unwanted);
         }
         ran.map_err(failed)?;
@@ -92,7 +92,7 @@ fn read<S: ResultSink>(
     sql.run(Texts::of(statements), options, sink).map(|_| ())
 }
 
-/// Asks SQLite how it parses a number. For some texts it returns a neighbour of the nearest double.
+/// Parses numbers with SQLite's own parser, whose result is sometimes one bit off the correctly rounded double.
 struct RealParser {
     cast: Prepared,
 }

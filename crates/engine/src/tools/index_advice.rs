@@ -7,7 +7,7 @@
 //! 2. Add columns to each while that lowers the [`cost`] of the plan.
 //! 3. Drop each column, or whole index, without which the plan costs no more.
 //!
-//! SQLite's own adviser, `sqlite3expert`, is a part of its shell and not of the library.
+//! This resembles `sqlite3expert`, which is available only in SQLite's shell.
 
 mod candidates;
 mod cost;
@@ -27,7 +27,7 @@ use crate::read::readers::Reader;
 use crate::sql::RunError;
 use crate::sql::run_control::Control;
 
-/// Further columns seldom narrow a search enough to pay for their space.
+/// The most columns in a suggested index. More seldom narrow a search enough to be worth the space.
 const KEYS_MAX: usize = 4;
 
 impl Database {

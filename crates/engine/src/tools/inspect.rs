@@ -1,15 +1,10 @@
-//! Inspects the files of a database without opening it or changing them.
+//! Checks a closed database's files for damage, without changing them.
 //!
-//! The content is what SQLite would see: the main file, overlaid with the WAL's frames up to the last valid commit. Its
-//! checksum must be that of a position in the journal. The inspection repairs nothing, so it reports what a start would
-//! silently cut off.
+//! It reads the content that SQLite would see: the main file plus the WAL up to its last valid commit. The checksum of that content
+//! must match an entry in the positions journal. Superseded pages and frames from before the last WAL restart are not checked.
 //!
-//! A kill leaves no damage. Every write has reached the operating system in order, so at worst the last apply is missing or cut
-//! off. A power failure may lose more of both files. The content is then earlier than the journal's last entry. That is
-//! reported as damage, because the files do not show which of the two happened.
-//!
-//! The inspection skips bytes that are never read: pages of the main file that the WAL supersedes, and frames of an earlier
-//! generation behind the WAL's last commit.
+//! A killed process loses at most its last WAL write, which is not damage. If more journal entries are missing from the WAL, that is
+//! reported as damage, although a power loss can also cause it: the files look the same in both cases.
 
 use std::io::{self, Read};
 
@@ -88,7 +83,7 @@ fn inspect_files(
     let journal = read_if_there(&journal_path)?;
     let survey = journal
         .as_deref()
-        .map(|bytes| positions_journal::survey(id, bytes));
+        .map(|bytes| positions_journal::inspect_journal(id, bytes));
     if let Some(survey) = &survey {
         report.findings.extend(survey.findings(&journal_path));
         report.noted = survey.entries.last().copied();
@@ -194,12 +189,12 @@ fn identify(
         if missing > 1 {
             report
                 .findings
-                .push(behind(wal_path, frames.end, entries, at));
+                .push(missing_frames_finding(wal_path, frames.end, entries, at));
         }
         return;
     };
     match missing {
-        // No transaction is missing. The WAL's tail is left over from a killed write, whose start later writes overwrote.
+        // No transaction is missing, so the invalid tail is only the remnant of an earlier interrupted write.
         0 => report.findings.push(tail.clone().unfinished()),
         // Only the last write to the WAL is missing.
         1 => report.findings.push(tail.clone()),
@@ -210,12 +205,17 @@ fn identify(
             });
             report
                 .findings
-                .push(behind(wal_path, frames.end, entries, at));
+                .push(missing_frames_finding(wal_path, frames.end, entries, at));
         }
     }
 }
 
-fn behind(wal_path: &DiskPath, end: u64, entries: &[Position], at: usize) -> Finding {
+fn missing_frames_finding(
+    wal_path: &DiskPath,
+    end: u64,
+    entries: &[Position],
+    at: usize,
+) -> Finding {
     let last = entries.last().unwrap_or(&entries[at]);
     Finding::damage(
         wal_path,
@@ -273,7 +273,7 @@ struct Content {
 }
 
 impl Content {
-    fn each(
+    fn for_each_page(
         &self,
         mut take: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -303,7 +303,7 @@ impl Content {
 
     fn checksum(&self) -> io::Result<StateChecksum> {
         let mut sum = StateChecksum::default();
-        self.each(|page, image| {
+        self.for_each_page(|page, image| {
             sum.0 ^= page_hash(page, image);
             Ok(())
         })?;
@@ -314,7 +314,7 @@ impl Content {
         use std::io::Write;
 
         let mut file = io::BufWriter::new(path.create()?);
-        self.each(|_, image| file.write_all(image))?;
+        self.for_each_page(|_, image| file.write_all(image))?;
         file.flush()
     }
 }

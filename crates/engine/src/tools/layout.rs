@@ -1,7 +1,8 @@
-//! Asks SQLite how a table's rows are stored, in an empty database in memory.
+//! Finds how a table's rows are stored, by loading its definition into an in-memory SQLite database.
 //!
-//! An ordinary table is not created there. Its definition replaces that of a table with one row of one field. So SQLite accepts
-//! exactly what it accepts when it opens a database, and that short row shows the defaults as SQLite fills them in.
+//! For an ordinary table, the `CREATE TABLE` is not run, but written over the `sqlite_schema` entry of a dummy table. So SQLite
+//! parses it exactly as when opening a database. The dummy's only row has one field, so reading it also reveals the other columns'
+//! default values.
 
 use std::ffi::CString;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Verifies an open database on request, by reading all its pages again.
 //!
 //! It reads a snapshot, so writes continue but the WAL cannot start over. It reads no faster than [`VERIFY_RATE`], to leave the
-//! disk time for other work, and no longer than [`VERIFY_WAIT`].
+//! disk time for other work, and no longer than [`VERIFY_TIMEOUT`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ use crate::files::hash::page_hash;
 /// The maximum read rate of a verification, in bytes per second.
 pub const VERIFY_RATE: u64 = 256 << 20;
 /// The time limit of a verification. A database that is too large for it must be verified with the node stopped.
-pub const VERIFY_WAIT: Duration = Duration::from_secs(100);
+pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(100);
 /// Pages between two checks of the clock.
-const SLICE_PAGES: u32 = 1024;
+const CLOCK_CHECK_PAGES: u32 = 1024;
 
 /// A verification could not be completed, so it is unknown whether the database is intact.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,7 @@ impl Database {
             });
         }
         let _ends = VerifyGuard(&self.verifying);
-        self.verify_within(VERIFY_RATE, VERIFY_WAIT)
+        self.verify_within(VERIFY_RATE, VERIFY_TIMEOUT)
     }
 
     /// Compares up to `count` pages with their known hashes, after the first `skipped`. Returns how many there were. Blocks.
@@ -96,7 +96,7 @@ impl Database {
         let mut computed = StateChecksum::default();
         let mut image = [0; PAGE_SIZE];
         for read in 0..pages {
-            if read > 0 && read % SLICE_PAGES == 0 {
+            if read > 0 && read % CLOCK_CHECK_PAGES == 0 {
                 let due = u64::from(read) * PAGE_SIZE as u64 * 1000 / rate.max(1);
                 let due = Duration::from_millis(due);
                 if due.max(begun.elapsed()) > within {
@@ -184,7 +184,7 @@ mod tests {
             matches!(
                 slow,
                 Err(VerifyError::Slow {
-                    read: SLICE_PAGES,
+                    read: CLOCK_CHECK_PAGES,
                     ..
                 })
             ),

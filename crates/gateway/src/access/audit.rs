@@ -1,9 +1,9 @@
-//! Records audit events: who created, branched, changed, restored, exported, imported or deleted a database, revoked a
-//! token, or was refused. They are log lines with the target `audit`.
+//! Logs audit events, with the tracing target `audit`: who created, branched, changed, restored, exported, imported or deleted a
+//! database, revoked a token, or was denied access.
 //!
-//! The node that performs an action logs one line when the action ends, or when its request is dropped. A request gets
-//! at most one line for a refusal, and all requests together at most [`REFUSALS_MAX`] a second; the next line says how
-//! many were left out. No line has a token, a link or SQL. Texts from clients are truncated, and the log quotes them.
+//! An action is logged once, when it ends or its request is dropped. Denials are limited to one per request and [`REFUSALS_MAX`] per
+//! second, and each reports how many were skipped before it. Events never contain tokens, secret URLs or SQL. Text from clients is
+//! truncated and quoted.
 //!
 //! [`super::audit_trail`] keeps the same entries in files, which administrators can query.
 
@@ -134,7 +134,7 @@ impl Object {
 pub struct Audit(Arc<Sinks>);
 
 struct Sinks {
-    refusals: Refusals,
+    refusals: RefusalLimiter,
     table: Option<AuditTrail>,
     clock: Arc<dyn Clock>,
 }
@@ -151,7 +151,7 @@ struct AuditEvent {
 impl Audit {
     pub(crate) fn new(table: Option<AuditTrail>, clock: Arc<dyn Clock>) -> Self {
         Self(Arc::new(Sinks {
-            refusals: Refusals::default(),
+            refusals: RefusalLimiter::default(),
             table,
             clock,
         }))
@@ -159,8 +159,8 @@ impl Audit {
 
     /// Runs `work`, and records it as an audit event.
     ///
-    /// Boxes `work` before anything is awaited: a node's future is large, and each frame around it would hold it once more.
-    pub(crate) fn audited(
+    /// `work` is a large future. It is boxed first, so that the enclosing futures do not grow by its size.
+    pub(crate) fn run_audited(
         &self,
         action: &'static str,
         who: Principal,
@@ -279,7 +279,7 @@ impl Sinks {
 
 /// Bounds how many refusals are recorded.
 #[derive(Default)]
-struct Refusals(Mutex<Window>);
+struct RefusalLimiter(Mutex<Window>);
 
 #[derive(Default)]
 struct Window {
@@ -288,8 +288,8 @@ struct Window {
     left_out: u64,
 }
 
-impl Refusals {
-    /// Returns how many lines were left out before this one, or `None` if this one must be left out.
+impl RefusalLimiter {
+    /// Rate-limits the logging of a refusal. Returns how many were skipped before it, or `None` to skip it too.
     fn admit(&self) -> Option<u64> {
         let mut window = self.0.lock();
         let now = Instant::now();
@@ -312,7 +312,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn flood_of_refusals_is_cut_and_counted() {
-        let refusals = Refusals::default();
+        let refusals = RefusalLimiter::default();
         let recorded = (0..1000).filter_map(|_| refusals.admit());
         assert_eq!(recorded.sum::<u64>(), 0);
         tokio::time::advance(SECOND).await;

@@ -1,11 +1,11 @@
-//! Keeps the entries of [`super::audit`] in bounded files, which administrators can query.
+//! Stores the audit events of [`super::audit`] in files that administrators can query, one JSON [`AuditEntry`] per line.
 //!
-//! Actions and refusals have separate files, so that refusals cannot push out other entries. Each line is an
-//! [`AuditEntry`] in JSON. A file that reaches [`FILE_BYTES_MAX`] replaces its predecessor.
+//! A file is rotated at [`FILE_BYTES_MAX`], and one old file is kept. Actions and refused requests have separate files, so that a
+//! burst of refusals cannot displace the actions.
 //!
-//! One thread writes and reads in order, so a query finds every earlier entry. No request waits for a write. An entry
-//! that arrives while [`COMMANDS_MAX`] commands wait is only in the log. Nothing is synced: a crash of the machine may
-//! lose the last seconds, but the end of the process loses nothing.
+//! One background thread handles appends and queries in order, so a query sees all earlier entries. Requests never wait for an
+//! append: if [`COMMANDS_MAX`] commands are queued, the entry appears only in the server log. There is no fsync, so a machine crash
+//! may lose the last seconds.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,7 +22,7 @@ use tidemark_protocol::{DatabaseId, Failure};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-/// The four files hold about 50,000 entries.
+/// The size at which a file is rotated. All audit files together hold about 50,000 entries.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The number of entries and queries that may wait for the thread.
 const COMMANDS_MAX: usize = 1024;
@@ -37,7 +37,7 @@ pub struct AuditEntry {
     pub time: String,
     /// What was done, or `refuse`.
     pub action: String,
-    /// The subject of the token, or a word that stands for it.
+    /// The token's subject, or a placeholder such as `anybody` or `link`.
     pub who: String,
     /// The token's identifier, or its place in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,7 +104,7 @@ impl AuditTrail {
         let (commands, incoming) = sync_channel(COMMANDS_MAX);
         let thread = std::thread::Builder::new().name("audit".to_owned());
         let thread = thread.spawn(move || {
-            // A panic costs one command, not the rest of the trail. The log has every entry too.
+            // Continue after a panic, so that only the current command is lost. The server log also has every entry.
             while let Err(panic) = catch_unwind(AssertUnwindSafe(|| writer.work(&incoming))) {
                 warn!(
                     panic = panic_text(&*panic),
@@ -120,7 +120,7 @@ impl AuditTrail {
 
     /// Appends an entry. It gets its time from `now`, in milliseconds since 1970.
     pub(super) fn append(&self, now: u64, entry: AuditEntry) {
-        // If the queue is full, the log still has the entry.
+        // Drop the entry if the queue is full. The server log still has it.
         let _ = self.0.send(Command::Append(now, Box::new(entry)));
     }
 
@@ -173,7 +173,7 @@ impl Writer {
             match command {
                 Command::Append(now, mut entry) => {
                     self.last_ms = now.max(self.last_ms + 1);
-                    entry.time = date(self.last_ms);
+                    entry.time = format_time(self.last_ms);
                     let appended = self.append(&entry);
                     if let (Err(error), false) = (&appended, self.fails) {
                         warn!(%error, "the audit trail cannot be written: the log alone has what is done");
@@ -247,7 +247,7 @@ impl RotatingFile {
 
     /// Returns the newest matching entries, oldest first.
     fn newest(&self, filter: &AuditFilter) -> io::Result<VecDeque<AuditEntry>> {
-        let (since, until) = (date(filter.since), date(filter.until));
+        let (since, until) = (format_time(filter.since), format_time(filter.until));
         let mut found = VecDeque::new();
         for path in [&self.rotated_path(), &self.path] {
             let Some(text) = if_exists(path.read())? else {
@@ -284,7 +284,7 @@ fn open_to_append(path: &DiskPath) -> io::Result<DiskFile> {
 }
 
 /// Formats a time in RFC 3339, always with the same length.
-fn date(ms: u64) -> String {
+fn format_time(ms: u64) -> String {
     /// The last millisecond whose year has four digits.
     const LAST_MS: u64 = 253_402_300_799_999;
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(ms.min(LAST_MS));
@@ -357,7 +357,7 @@ mod tests {
             fails: false,
         };
         let append = |writer: &mut Writer, number: u64, entry| {
-            let time = date(number);
+            let time = format_time(number);
             writer.append(&AuditEntry { time, ..entry }).unwrap();
         };
         append(&mut writer, 0, entry("deed", Some("done")));
@@ -371,7 +371,7 @@ mod tests {
         assert!(bytes <= 2 * (FILE_BYTES_MAX + (65 << 10)), "{bytes}");
         let all = AuditFilter { count: 1000, ..ALL };
         let found = writer.query(&all).unwrap();
-        assert_eq!(found[0].time, date(200));
+        assert_eq!(found[0].time, format_time(200));
         assert!(found.len() >= 64, "{}", found.len());
         assert_eq!(found.last().unwrap().object.as_deref(), Some("deed"));
     }

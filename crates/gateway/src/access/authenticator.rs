@@ -1,14 +1,13 @@
-//! Decides who may use the API. With tokens configured, a request needs one. Without tokens, any program on this
-//! machine may use it, but web pages of other sites may not.
+//! Authenticates API requests.
 //!
-//! A token from the token file allows everything. A signed token states its own rights.
+//! If tokens are configured, each request needs one. A token from the token file allows everything, and a signed token lists its own
+//! permissions. Without tokens, any local program may use the API. A web page in a local browser could reach it too, so two checks
+//! reject pages of other sites:
 //!
-//! A browser sends the requests of any page to a loopback address, some of them without a preflight. But it marks them:
-//! all that may change something have `Origin`, and all have `Sec-Fetch-Site`.
-//!
-//! Trap (DNS rebinding): the owner of a name can point it at this machine after a page was loaded from it. That page's
-//! reads have no `Origin` and count as same-site, so only `Host` reveals them. Requests that may change something are
-//! accepted under any host name, because a Worker's binding uses the same name for every node.
+//! - Cross-site requests are detected by the browser's `Origin` and `Sec-Fetch-Site` headers.
+//! - With DNS rebinding, an attacker's domain resolves to this machine, so the page's GET requests look same-site and have no
+//!   `Origin`. Their `Host` must therefore name this node. Unsafe methods such as POST always have `Origin` and skip this check,
+//!   because a Cloudflare Worker's binding sends the same `Host` to every node.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -92,7 +91,7 @@ impl Authenticator {
             return (who, Ok(None));
         }
         let token = token.ok_or_else(unauthenticated);
-        match token.and_then(|token| self.keyring.signed(token)) {
+        match token.and_then(|token| self.keyring.verify_signed(token)) {
             Ok(signed) => {
                 let (who, meant) = (signed.who(), self.keyring.check_audience(&signed));
                 let usable = meant.and_then(|()| signed.check_claims());
@@ -104,7 +103,7 @@ impl Authenticator {
 
     /// Whether one of this node's keys has signed a token. A node that requires no tokens accepts any.
     pub fn accepts(&self, token: &str) -> bool {
-        self.keyring.is_empty() || self.keyring.signed(token.as_bytes()).is_ok()
+        self.keyring.is_empty() || self.keyring.verify_signed(token.as_bytes()).is_ok()
     }
 
     /// Whether `Host` names this node, or is absent.
@@ -120,8 +119,8 @@ impl Authenticator {
     }
 }
 
-/// Whether a browser reports that a page of another site sent the request. A page is the node's own only if its origin
-/// is the request's host and a loopback address: anybody can point a name at this machine.
+/// Whether the browser's headers show that a page of another site sent the request. `Origin` must equal `Host` and be a loopback
+/// address, because an attacker can point any domain at this machine.
 fn is_foreign_page(headers: &HeaderMap) -> bool {
     // One pass over the few header names costs less than two lookups.
     if !headers

@@ -1,7 +1,7 @@
-//! The caller of one request, through which its handler uses the node.
+//! Authorization. A `Caller` wraps the node for one request, and checks the token's permissions on each call.
 //!
-//! Handlers have no other way to run statements ([`sql`]), perform operations ([`operations`]) or read the node's lists
-//! ([`lists`]), so a handler cannot forget a check. [`names`] finds the databases that a request names.
+//! A handler cannot skip a check, as it has no other way to run statements ([`sql`]), perform operations ([`operations`]), list
+//! databases ([`lists`]) or resolve their names ([`names`]).
 
 mod lists;
 mod names;
@@ -41,7 +41,7 @@ pub(crate) enum Permissions {
     Granted(Arc<Grants>),
 }
 
-/// Holds the node, and what the checks of all callers share.
+/// The state that all callers share for access control: the node, audit log, usage counter and rate limits.
 pub struct Guard {
     node: Arc<dyn Node>,
     pub audit: Audit,
@@ -89,7 +89,7 @@ impl Guard {
         }
     }
 
-    /// Returns the caller of work that continues in a task of its own.
+    /// Rebuilds a `Caller` from its detached state, in a background task.
     pub fn attach(&self, detached: DetachedCaller) -> Caller<'_> {
         Caller {
             cached: Mutex::new(detached.cached),
@@ -123,20 +123,20 @@ impl Guard {
     }
 }
 
-/// Who sent a request, and what it may do. No other request shares it.
+/// The identity and permissions of one request's sender, with checked access to the node.
 pub struct Caller<'g> {
     guard: &'g Guard,
-    /// The route determines which right the request needs on any database that it names.
+    /// The route determines which permission the request needs on any database that it names.
     pub(crate) route: Route,
     pub(crate) who: Principal,
     permissions: Result<Permissions, Failure>,
-    /// A signed token's rights on the database that the request named last, since each call needs them.
+    /// Caches a signed token's permissions on the most recently used database.
     cached: Mutex<Option<CachedRights>>,
     /// The database that [`Self::resolve`] has found last.
     found: Mutex<Option<DatabaseId>>,
     /// The region of the node that has forwarded the request.
     entry: Option<Region>,
-    /// Set if the request named a database without the required right. This error replaces the handler's response.
+    /// Set if the request named a database without the required permission. This error replaces the handler's response.
     refused: OnceLock<Failure>,
     /// The audit trail has recorded a refusal of this request.
     is_refusal_audited: AtomicBool,
@@ -164,7 +164,7 @@ impl Caller<'_> {
     }
 
     /// Notes the region in which the request has entered the cluster, if another node has forwarded it.
-    pub fn entered_at(mut self, entry: Option<Region>) -> Self {
+    pub fn with_entry_region(mut self, entry: Option<Region>) -> Self {
         self.entry = entry;
         self
     }
@@ -186,7 +186,7 @@ impl Caller<'_> {
         Err(failure.clone())
     }
 
-    /// Bundles the caller's rights on a database with the deadline and the request id.
+    /// Bundles the caller's permissions on a database with the deadline and the request id.
     pub fn call(
         &self,
         database: DatabaseId,
@@ -205,17 +205,17 @@ impl Caller<'_> {
         self.rights_by(|grants| {
             let mut cached = self.cached.lock();
             cached.take_if(|known| known.database != database);
-            let find = || self.restricted(grants, database, grants.of(database, name));
+            let find = || self.apply_restrictions(grants, database, grants.of(database, name));
             cached.get_or_insert_with(find).rights
         })
     }
 
-    /// Returns the rights on a database of this name.
-    fn rights_on(&self, name: &str) -> Rights {
+    /// Returns the permissions on a database of this name.
+    fn rights_for_name(&self, name: &str) -> Rights {
         self.rights_by(|grants| grants.on(&[name]))
     }
 
-    /// Returns the caller's rights. For a signed token, `granted` computes them from its grants.
+    /// Returns the caller's permissions. For a signed token, `granted` computes them from its grants.
     fn rights_by(&self, granted: impl FnOnce(&Grants) -> Rights) -> Rights {
         match &self.permissions {
             Ok(Permissions::All) => Rights::ALL,
@@ -228,14 +228,14 @@ impl Caller<'_> {
         if self.rights(database).has(right) {
             return Ok(());
         }
-        Err(self.refuse(self.explained(Failure::lacks(right)), || {
+        Err(self.refuse(self.explain_denial(Failure::lacks(right)), || {
             Some(self.object(database))
         }))
     }
 
-    /// Fails unless the caller has this right on a database of this name.
+    /// Fails unless the caller has this permission on a database of this name.
     pub fn check_name(&self, name: &str, right: Right) -> Result<(), Failure> {
-        if self.rights_on(name).has(right) {
+        if self.rights_for_name(name).has(right) {
             return Ok(());
         }
         Err(self.refuse(Failure::lacks(right), || Some(Object::named(name))))
@@ -270,7 +270,7 @@ impl Caller<'_> {
             return self.check_name(&from.name, Right::Read);
         }
         self.check_name(&from.name, Right::Administer)?;
-        if self.rights_on(&from.template).has(Right::Read) {
+        if self.rights_for_name(&from.template).has(Right::Read) {
             return Ok(());
         }
         let text = format!(
@@ -282,7 +282,7 @@ impl Caller<'_> {
         }))
     }
 
-    /// Fails unless the caller has this right on every name that the pattern can match.
+    /// Fails unless the caller has this permission on every name that the pattern can match.
     fn check_pattern(&self, pattern: &NamePattern, right: Right) -> Result<(), Failure> {
         if self
             .rights_by(|grants| grants.on_all_of(pattern))
@@ -297,7 +297,7 @@ impl Caller<'_> {
         Err(self.refuse(failure, || Some(Object::named(&pattern.to_string()))))
     }
 
-    /// Fails unless the caller has this right on all databases, as operations on the whole cluster require.
+    /// Fails unless the caller has this permission on all databases, as operations on the whole cluster require.
     pub fn check_everywhere(&self, right: Right) -> Result<(), Failure> {
         if self.rights_by(Grants::everywhere).has(right) {
             return Ok(());

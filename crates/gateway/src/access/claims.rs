@@ -1,9 +1,11 @@
-//! The claims of a signed token, and the rights that they grant.
+//! The claims of a signed token (a JWT), and the permissions that they grant.
 //!
-//! libSQL's own claims are understood, so that tokens for its server work here: `id` and `a`, or `p` instead of both. The claim
-//! `tidemark` overrides them all; it has patterns, and more kinds of rights. With `"history": false` in it, the token cannot read
-//! past states. With `"template"`, its databases are created on first use. With `"generation"`, it becomes invalid when the tokens of
-//! its database are rotated. A node that does not know a member of that claim refuses the token.
+//! Tokens made for libSQL's server work here, with the claims `id` and `a`, or `p`. If present, Tidemark's own claim `tidemark` is
+//! used instead. It maps each permission to database names or patterns. Unknown members make the token invalid. Its options are:
+//!
+//! - `"history": false`: the token cannot read past states.
+//! - `"template"`: the token's databases are created from this template on first use.
+//! - `"generation"`: the token stops working when its database's tokens are rotated past this number.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -49,7 +51,7 @@ pub struct Claims {
     /// The token expires at this time.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub exp: Option<u64>,
-    /// Databases by right: names, UUIDs, or patterns in which `*` stands for any text.
+    /// Databases by permission: names, UUIDs, or patterns in which `*` stands for any text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tidemark: Option<BTreeMap<Right, Vec<String>>>,
 }
@@ -155,7 +157,7 @@ pub(crate) struct Grants {
     pub(super) allows_history: bool,
     /// The template from which the token's databases are created on first use.
     pub(super) template: Option<String>,
-    /// The token has no rights on a database whose tokens were rotated more often than this.
+    /// The token has no permissions on a database whose tokens were rotated more often than this.
     pub(super) generation: Option<u32>,
     /// The app's name, if the token belongs to an end user.
     pub(super) app: Option<String>,
@@ -260,11 +262,11 @@ fn names_an_action(claim: &serde_json::Value) -> bool {
 }
 
 impl Grants {
-    /// Returns the right to read one database.
+    /// Returns permission to read one database.
     pub(super) fn read(database: DatabaseId) -> Self {
         Self {
             rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
-            // The token may read past answers that the node still caches. The route refuses to recompute others.
+            // Allows cached results of past states. The GET handler itself refuses to compute uncached ones.
             allows_history: true,
             template: None,
             generation: None,
@@ -272,7 +274,7 @@ impl Grants {
         }
     }
 
-    /// Returns the rights with which an end user's named statements run.
+    /// Returns the permissions with which an end user's named statements run.
     pub(super) fn of_user(user: &User) -> Self {
         Self {
             rights: vec![(Databases::Named(user.database.clone()), Right::Write.into())],
@@ -283,7 +285,7 @@ impl Grants {
         }
     }
 
-    /// Returns the rights that apply to every database.
+    /// Returns the permissions that apply to every database.
     pub(crate) fn everywhere(&self) -> Rights {
         let grants = self.rights.iter();
         let matching = grants.filter(|(databases, _)| *databases == Databases::All);
@@ -299,8 +301,8 @@ impl Grants {
         names.collect()
     }
 
-    /// Returns the rights on a database, by its name and by its UUID. Every request calls this, so it looks up the name
-    /// and formats the UUID only if a grant can match them.
+    /// Returns the permissions on a database, by its name and by its UUID. Every request calls this, so it looks up the name and
+    /// formats the UUID only if a grant can match them.
     pub(crate) fn of<'a>(
         &self,
         database: DatabaseId,
@@ -311,20 +313,20 @@ impl Grants {
             return self.everywhere();
         }
         let name = name();
-        match self.may_have_ids() {
+        match self.can_match_uuid() {
             true => self.on(&[&name, &database.to_string()]),
             false => self.on(&[&name]),
         }
     }
 
     /// Whether a grant can match a UUID.
-    pub(crate) fn may_have_ids(&self) -> bool {
+    pub(crate) fn can_match_uuid(&self) -> bool {
         self.rights
             .iter()
             .any(|(databases, _)| databases.may_be_id())
     }
 
-    /// Returns the rights that apply to every name that a pattern can match.
+    /// Returns the permissions that apply to every name that a pattern can match.
     pub(crate) fn on_all_of(&self, pattern: &NamePattern) -> Rights {
         let grants = self.rights.iter();
         let matching = grants.filter(|(databases, _)| match databases {
@@ -336,7 +338,7 @@ impl Grants {
         matching.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
     }
 
-    /// Returns the rights on a database that has these names.
+    /// Returns the permissions on a database that has these names.
     pub(crate) fn on(&self, names: &[&str]) -> Rights {
         let grants = self.rights.iter();
         let matching = grants.filter(|(databases, _)| names.iter().any(|name| databases.has(name)));
@@ -454,7 +456,7 @@ mod tests {
         assert_eq!(rights("blog"), Right::Read.into());
         let write = Rights::from(Right::Write);
         assert_eq!(rights("shop"), write.and(Right::Administer.into()));
-        // A token with a right that this version does not know is refused as a whole.
+        // A token with a permission that this version does not know is refused as a whole.
         let unknown = r#"{"tidemark":{"everything":["*"]}}"#;
         assert!(serde_json::from_str::<PresentedClaims>(unknown).is_err());
     }

@@ -1,13 +1,13 @@
-//! The token of a stream, a live query or a read by GET.
+//! A client's token, kept so that it can be checked again. Used by change streams, live queries and reads by GET.
 //!
-//! Only these routes accept a token for one query, and only such a token may appear in a URL. It allows nothing until
-//! [`Credential::for_query`] has seen its query. From then on it has `read` on its database, so the caller must use that credential
-//! for that statement alone.
+//! A stream outlives its request, so it rechecks its credential for expiry and revocation. The signature is verified again only if
+//! the node's keys have changed.
 //!
-//! A stream outlives its request, so it keeps the credential and checks it again. That verifies no signature unless the
-//! node's keys have changed.
+//! These routes also accept a single-query token, which is limited to one SQL text and is the only kind allowed in a URL. It grants
+//! nothing until [`Credential::for_query`] has matched the statement. The result has read permission on the whole database, so the
+//! handler must use it for that statement only.
 //!
-//! An end user has a credential too, but only the routes of apps can make one.
+//! The routes of apps also create credentials, for their end users.
 
 use std::sync::Arc;
 
@@ -30,10 +30,10 @@ pub struct Credential {
     /// The keyring version against which the token was last verified.
     version: u64,
     who: Principal,
-    /// `None` allows everything.
+    /// The verified token, or why it was refused. `Ok(None)`: access is unrestricted, without a signed token.
     signed: Result<Option<SignedToken>, Failure>,
     /// The token is limited to one query, and the current statement matches that query.
-    has_its_query: bool,
+    is_query_matched: bool,
     /// Set for an end user's token, in which case `signed` is an error.
     user: Option<(Arc<User>, Arc<Grants>)>,
 }
@@ -46,7 +46,7 @@ impl Credential {
             version: 0,
             who: Principal::Unauthenticated,
             signed: Err(Failure::new(FailureKind::Unauthenticated, "")),
-            has_its_query: false,
+            is_query_matched: false,
             user: None,
         }
     }
@@ -75,17 +75,17 @@ impl Credential {
             && let Some(query) = signed.query()
         {
             match query.apply(statement) {
-                Ok(()) => self.has_its_query = true,
+                Ok(()) => self.is_query_matched = true,
                 Err(failure) => self.signed = Err(failure),
             }
         }
         self
     }
 
-    /// Returns a credential with which a token for one query can find its database. The caller must read nothing with it.
+    /// Lets a single-query token resolve its database before the query is checked. Never read data with the result.
     #[must_use]
-    pub fn for_its_database(mut self) -> Self {
-        self.has_its_query = true;
+    pub fn for_name_lookup(mut self) -> Self {
+        self.is_query_matched = true;
         self
     }
 
@@ -160,7 +160,7 @@ impl Gateway {
             version,
             who,
             signed,
-            has_its_query: false,
+            is_query_matched: false,
             user: None,
         }
     }
@@ -176,8 +176,8 @@ impl Gateway {
             user.check(self.environment.clock.unix_ms())?;
             return Ok(Permissions::Granted(Arc::clone(grants)));
         }
-        match self.valid(credential)? {
-            Some(signed) if credential.has_its_query => Ok(signed.query_permissions()),
+        match self.check_validity(credential)? {
+            Some(signed) if credential.is_query_matched => Ok(signed.query_permissions()),
             Some(signed) => signed.permissions(),
             None => Ok(Permissions::All),
         }
@@ -185,11 +185,11 @@ impl Gateway {
 
     /// Fails if the token has expired or was revoked, or if the node no longer has it or its key.
     pub fn recheck(&self, credential: &mut Credential) -> Result<(), Failure> {
-        self.valid(credential)?;
+        self.check_validity(credential)?;
         let keyring = &self.authenticator.keyring;
         let version = keyring.version();
         if version != credential.version && !keyring.is_empty() {
-            // A stream that began while the node required no token has never had its rights checked.
+            // A stream that began while the node required no token has never had its permissions checked.
             credential.owner().ok_or_else(unauthenticated)?;
             self.authenticator
                 .verify(credential.token().map(str::as_bytes))
@@ -199,7 +199,10 @@ impl Gateway {
         Ok(())
     }
 
-    fn valid<'c>(&self, credential: &'c Credential) -> Result<Option<&'c SignedToken>, Failure> {
+    fn check_validity<'c>(
+        &self,
+        credential: &'c Credential,
+    ) -> Result<Option<&'c SignedToken>, Failure> {
         let signed = credential.signed.as_ref().map_err(Failure::clone)?;
         if let Some(signed) = signed {
             signed.check(self.environment.clock.unix_ms(), |id| {

@@ -20,7 +20,7 @@ use super::claims::{Audience, NumericDate};
 use super::query_claim::QueryGrant;
 use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
 
-/// The cache of verified tokens is emptied when it has this many.
+/// The cache of verified tokens is cleared when it reaches this many entries.
 const CACHED_MAX: usize = 4096;
 /// A longer token is not cached, and is verified each time.
 const CACHED_BYTES_MAX: usize = 2048;
@@ -123,13 +123,13 @@ impl Keyring {
         // Compare with all tokens, even after a match, so that the time does not reveal which one it was.
         let tokens = self.0.tokens.load();
         let known = tokens.iter().fold(None, |known, (token, subject)| {
-            known.or(equal(token.as_bytes(), given).then_some(subject))
+            known.or(constant_time_eq(token.as_bytes(), given).then_some(subject))
         });
         known.map(|subject| Principal::Token(Arc::clone(subject)))
     }
 
     /// Returns the token if one of the keys has signed it.
-    pub(crate) fn signed(&self, token: &[u8]) -> Result<SignedToken, Failure> {
+    pub(crate) fn verify_signed(&self, token: &[u8]) -> Result<SignedToken, Failure> {
         let signatures = self.0.signatures.load();
         let Signatures { keys, checked } = &**signatures;
         if keys.is_empty() {
@@ -252,7 +252,7 @@ impl SignedToken {
 
 /// Compares in a time that depends on the lengths alone, so that a token cannot be guessed byte by
 /// byte.
-fn equal(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let differences = a
         .iter()
         .zip(b)
@@ -270,7 +270,7 @@ mod tests {
         let (former, new) = (SigningKey::generate(), SigningKey::generate());
         let keyring = Keyring::default();
         let token = |key: &SigningKey| key.sign(&Claims::default()).into_bytes();
-        let opens = |key: &SigningKey| keyring.signed(&token(key)).is_ok();
+        let opens = |key: &SigningKey| keyring.verify_signed(&token(key)).is_ok();
         keyring.set_keys(TokenKeys::of(&[&former]));
         assert!(opens(&former) && !opens(&new));
         keyring.set_keys(TokenKeys::of(&[&former, &new]));

@@ -191,7 +191,7 @@ impl SigningKey {
         self.sign_any(&claims)
     }
 
-    /// Signs a token for one query, which takes the place of the rights in `claims`.
+    /// Signs a token for one query, which takes the place of the permissions in `claims`.
     pub fn sign_query(&self, claims: &Claims, query: &QueryClaim) -> String {
         let mut claims = json!(claims);
         claims["tidemark"] = json!({ "query": query });

@@ -1,11 +1,11 @@
-//! Decides who may do what.
+//! Authentication, authorization and auditing, in the order in which a request meets them:
 //!
-//! 1. [`authenticator`] finds the principal and the permissions of a request, from its token alone. Streams and reads by GET
-//!    do so through a [`credential`], which also accepts a token for one query ([`query_claim`]).
-//! 2. [`mod@required_right`] says what each route needs on the database that it names.
-//! 3. The [`caller`] holds both for one request, and checks each call to the node. Statements carry their rights to SQLite,
-//!    which refuses one that needs more. [`transaction_owners`] ties each interactive transaction to the token that began it.
-//! 4. [`audit`] records what was done and refused, and [`audit_trail`] keeps the entries for administrators.
+//! 1. [`authenticator`] derives the sender's identity and permissions from the token. Streams and reads by GET use a [`credential`],
+//!    which also accepts tokens that are limited to one query ([`query_claim`]).
+//! 2. [`mod@required_right`] gives the minimum permission of each route.
+//! 3. [`caller`] checks the permissions on each call to the node, and passes them to SQLite's authorizer for statements.
+//!    [`transaction_owners`] ties each interactive transaction to the token that began it.
+//! 4. [`audit`] logs actions and denials, and [`audit_trail`] stores them for administrators.
 
 pub(crate) mod audit;
 pub mod audit_trail;

@@ -1,9 +1,8 @@
-//! The right `query`: a token for one query, which a browser or a CDN may hold.
+//! Tokens that allow a single query, and so are safe to give to a browser or a CDN.
 //!
-//! This right replaces the other rights in the claim `tidemark`, so a node that does not support it refuses the token.
-//!
-//! The node binds the token's own values to the fixed parameters, and only compares the client's values with them. D1's value
-//! encoding turns 7 into 7.0, which would match different rows in a text column.
+//! The claim `tidemark.query` has the hash of the SQL, and may fix the first parameters. The client must send equal values for those,
+//! but the node binds the token's values. The reason is that D1's encoding turns 7 into 7.0, which would match different rows in a
+//! text column.
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};

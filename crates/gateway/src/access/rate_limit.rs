@@ -1,9 +1,7 @@
-//! Limits the rows per second that a node reads for one token, and of one database.
+//! Rate-limits the rows that a node reads per second, for each token and each database.
 //!
-//! The rows of a statement are known only when it has ended, so they are counted then. A token or database that is over
-//! its rate must wait until it is within it again. The rows of one [`BURST`] may be read at once.
-//!
-//! Each account is a point in time up to which its allowance is used. Reading moves that point forward.
+//! Each token or database has a timestamp, which reading advances by rows / rate. Requests are refused while the timestamp is more
+//! than [`BURST`] ahead of the clock. Rows are charged after a statement ends, since their number is unknown before.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,12 +17,12 @@ use crate::limits::Limits;
 /// The burst size: the allowance for this much time may be used at once.
 const BURST: Duration = Duration::from_secs(1);
 /// The longest that a client must wait, however much it has read.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Once this many databases are tracked, entries whose allowance has fully recovered are evicted.
 const DATABASES_KEPT: usize = 1024;
 
 /// The time up to which a token or database has used its allowance, in nanoseconds since [`RateLimit::began`].
-type Account = AtomicU64;
+type UsedUntil = AtomicU64;
 
 /// The limits on rows per second, and how much of its allowance each database has used.
 #[derive(Debug)]
@@ -32,7 +30,7 @@ pub(crate) struct RateLimit {
     began: Instant,
     token_rows_max: Option<u64>,
     database_rows_max: Option<u64>,
-    databases: Mutex<HashMap<DatabaseId, Account>>,
+    databases: Mutex<HashMap<DatabaseId, UsedUntil>>,
 }
 
 impl RateLimit {
@@ -87,7 +85,7 @@ impl RateLimit {
         nanoseconds(self.began.elapsed())
     }
 
-    fn check_one(&self, used: &Account, max: u64, whose: &str) -> Result<(), Failure> {
+    fn check_one(&self, used: &UsedUntil, max: u64, whose: &str) -> Result<(), Failure> {
         let ahead = used.load(Ordering::Relaxed).saturating_sub(self.now());
         let wait = Duration::from_nanos(ahead).saturating_sub(BURST);
         if wait.is_zero() {
@@ -97,11 +95,11 @@ impl RateLimit {
         Err(Failure::overloaded(text).retry_after(wait))
     }
 
-    fn count_one(&self, used: &Account, max: u64, rows: u64) {
+    fn count_one(&self, used: &UsedUntil, max: u64, rows: u64) {
         let now = self.now();
         let took = u128::from(rows) * BURST.as_nanos() / u128::from(max.max(1));
         let took = u64::try_from(took).unwrap_or(u64::MAX);
-        let last = now.saturating_add(nanoseconds(BURST + WAIT_MAX));
+        let last = now.saturating_add(nanoseconds(BURST + RETRY_DELAY_MAX));
         let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
         // The closure never returns `None`, so the update cannot fail.
         let _ = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
@@ -153,9 +151,9 @@ mod tests {
         // A database's limit applies to all tokens, and the wait is bounded.
         rate_limit.count(&Principal::Anonymous, one, u64::MAX);
         let refused = rate_limit.check(&blog, one).unwrap_err();
-        assert_eq!(refused.retry_after, Some(WAIT_MAX));
+        assert_eq!(refused.retry_after, Some(RETRY_DELAY_MAX));
         assert!(rate_limit.check(&blog, other).is_ok());
-        tokio::time::advance(WAIT_MAX).await;
+        tokio::time::advance(RETRY_DELAY_MAX).await;
         assert!(rate_limit.check(&blog, one).is_ok());
     }
 }

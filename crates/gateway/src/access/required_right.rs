@@ -1,11 +1,10 @@
-//! The right that each route requires.
+//! The permission that each route requires.
 
 use tidemark_protocol::Right;
 
 use crate::metrics::Route;
 
-/// Returns the least right that a request needs on the database that it names. SQLite finds out what its statements
-/// need beyond that. A request that names no database sees only those on which its token has some right.
+/// Returns the minimum permission that a route needs on its database. SQLite's authorizer may require more for a statement.
 pub(crate) fn required_right(route: Route) -> Right {
     match route {
         Route::Query

@@ -9,7 +9,7 @@ use tidemark_protocol::Failure;
 use super::audit::{Principal, Subject};
 
 /// The retry delay for a client that has too many requests in flight.
-const RETRY_WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The permit for one request of a token.
 pub(crate) struct TokenPermit(Option<Arc<Subject>>);
@@ -27,7 +27,7 @@ impl TokenPermit {
         let permit = Self(Some(Arc::clone(subject)));
         if before >= max {
             let text = format!("this token has {max} requests in progress, which is its limit");
-            return Err(Failure::overloaded(text).retry_after(RETRY_WAIT));
+            return Err(Failure::overloaded(text).retry_after(RETRY_DELAY));
         }
         Ok(permit)
     }

@@ -1,13 +1,11 @@
-//! Records which token owns each interactive transaction.
+//! Ensures that only the token that began an interactive transaction can continue or end it.
 //!
-//! A baton names a transaction, but it is not a credential: the client writes it, and logs and proxies see it. Only the token that
-//! began a transaction may continue or end it. A renewed token counts as the same if it has kept its rights.
+//! Clients identify a transaction by a Hrana baton, which is not secret: logs and proxies see it. So the leader's gateway, which
+//! every request of the transaction passes, keeps each transaction's owner in memory. A renewed token counts as the same owner if it
+//! has at least the same permissions.
 //!
-//! An open transaction lives in the leader's process, and every step passes the leader's gateway with the client's
-//! token. So a table in that gateway is enough, and nothing is sent or stored.
-//!
-//! Invariant: every transaction that is open at this node has an entry. An id without an entry is let through, because
-//! a new leader must be able to report how a COMMIT ended at its predecessor.
+//! Invariant: every transaction that is open at this node has an entry. An id without an entry is allowed, so that a client can ask a
+//! new leader whether its COMMIT succeeded at the old one.
 
 use std::collections::HashMap;
 
@@ -15,7 +13,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Rights};
 
-/// The maximum number of entries per generation. Entries of vanished clients are evicted two generations later.
+/// When the young map reaches this size, it replaces the old map, whose transactions are rolled back.
 const GENERATION_MAX: usize = 32_768;
 
 /// The identity of a token's holder.
@@ -33,7 +31,7 @@ impl Owner {
 /// Names an open transaction.
 pub(super) type Transaction = (DatabaseId, RequestId);
 
-/// The token of a request, and its rights to the transaction's database.
+/// The token of a request, and its permissions on the transaction's database.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Holder {
     pub(super) owner: Owner,

@@ -1,7 +1,6 @@
-//! Admits requests and reads their bodies, within the node's [`Limits`] and its budget.
+//! Admission control: accepts requests and reads their bodies, within the node's [`Limits`] and memory budget.
 //!
-//! A request over a limit is refused at once and never queued. Only the node behind the gateway queues work, since only it can see
-//! which requests wait for each other.
+//! A request over a limit is refused at once. Queueing is left to the database layer, which can see which requests block each other.
 
 mod decoding;
 
@@ -26,7 +25,7 @@ use crate::limits::Limits;
 
 /// Body bytes are counted in units of this.
 const UNIT_BYTES: usize = 1024;
-/// A body up to this size is not counted, since the limit on requests bounds their number.
+/// A body up to this size is not charged to the memory budget. The limit on concurrent requests bounds their total.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// Input up to this size is accepted even when many connections have nearly used up the memory.
 pub(crate) const SMALL_INPUT_BYTES_MAX: usize = 4096;
@@ -38,7 +37,7 @@ const VALUE_BYTES: usize = 48;
 /// the refusal.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 /// How long a client should wait after the node refused it as overloaded.
-const OVERLOADED_WAIT: Duration = Duration::from_secs(1);
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Counts requests and body bytes against the limits.
 pub struct Admission {
@@ -50,7 +49,7 @@ pub struct Admission {
 /// The permit of one admitted request.
 pub type RequestPermit<'g> = Reservation<&'g Pool>;
 
-/// A share of the memory for bodies. It is `None` if the body is too small to count.
+/// A body's charge against the memory budget. `None` if the body is too small to be charged.
 pub type BodyPermit = Option<Reservation>;
 
 /// A body in memory, which holds its memory reservation until it is dropped.
@@ -87,13 +86,14 @@ impl Admission {
     /// Takes the permit for one request, plus spare memory if the process is short of memory. Both are released on drop.
     pub fn enter(&self, head: &Parts) -> Result<(RequestPermit<'_>, BodyPermit), Failure> {
         let permit = take_one(&self.budget.requests, Holder::NODE).ok_or_else(overloaded)?;
-        let spare = (!self.budget.admits_request(0)).then(|| self.spare(head, SPARE_REQUEST_BYTES));
+        let spare =
+            (!self.budget.admits_request(0)).then(|| self.reserve_spare(head, SPARE_REQUEST_BYTES));
         Ok((permit, spare.transpose()?))
     }
 
     /// Reserves from the spare pool when the process is short of memory. Databases that use the most are refused first.
     #[cold]
-    fn spare(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
+    fn reserve_spare(&self, head: &Parts, bytes: usize) -> Result<Reservation, Failure> {
         let spare = self.budget.spare_bytes.try_reserve(holder(head), bytes);
         spare.ok_or_else(low_memory)
     }
@@ -105,14 +105,14 @@ impl Admission {
             let text = format!(
                 "{max} long polls wait at this node, which is its limit: use live queries, or a cache"
             );
-            Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
+            Failure::overloaded(text).retry_after(OVERLOAD_RETRY_DELAY)
         })
     }
 
     /// Charges bytes that a WebSocket holds to the memory pool for bodies, until the result is dropped.
     pub fn hold(&self, head: &Parts, bytes: usize) -> Result<BodyPermit, Failure> {
         let mut counted = None;
-        // A small request is not refused, because the rest of its transaction may be on its way.
+        // Never refuse a small message: it may be part of a transaction whose later statements were already sent.
         if bytes > UNCOUNTED_BYTES_MAX {
             self.grow(head, &mut counted, bytes)?;
         }
@@ -124,7 +124,7 @@ impl Admission {
         let kept = self.budget.socket_bytes.try_reserve(holder(head), bytes);
         kept.ok_or_else(|| {
             let text = "This node has no memory for more stored SQL texts and streams (the pool socket_bytes): close some, or use fewer WebSockets";
-            Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
+            Failure::overloaded(text).retry_after(OVERLOAD_RETRY_DELAY)
         })
     }
 
@@ -134,7 +134,7 @@ impl Admission {
     }
 
     /// Like [`Self::keep`], but may exceed the pool's limit.
-    pub fn keep_anyway(&self, head: &Parts, bytes: usize) -> Reservation {
+    pub fn force_reserve(&self, head: &Parts, bytes: usize) -> Reservation {
         self.budget.socket_bytes.reserve_anyway(holder(head), bytes)
     }
 
@@ -200,7 +200,7 @@ impl Admission {
                 first = chunk; // a body in one piece is not copied
             } else {
                 if all.capacity() < got {
-                    // Only received bytes are reserved, so do not allocate far ahead of them.
+                    // The memory budget is charged only for received bytes, so do not allocate far ahead of them.
                     let capacity = (2 * got).min(announced.unwrap_or(max)).max(got);
                     all.reserve_exact(capacity - all.len());
                 }
@@ -219,12 +219,12 @@ impl Admission {
         })
     }
 
-    /// Reserves what parsing may allocate. A parameter of two bytes takes twenty times that.
+    /// Charges the memory that parsing will need to the budget. Two bytes of JSON can become a 48-byte parameter.
     fn reserve_parsed(&self, head: &Parts, body: &[u8]) -> Result<BodyPermit, Failure> {
         if body.len() <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let bytes = body.len() + separators(body).min(self.limits.query.values_max) * VALUE_BYTES;
+        let bytes = body.len() + count_commas(body).min(self.limits.query.values_max) * VALUE_BYTES;
         let pool = &self.budget.parsed_bytes;
         // Cap the reservation, so that even the largest request fits the pool and leaves room for small ones.
         let reserved = pool.try_reserve(holder(head), bytes.min(pool.size() / 4 * 3));
@@ -235,7 +235,7 @@ impl Admission {
     fn grow(&self, head: &Parts, counted: &mut BodyPermit, bytes: usize) -> Result<(), Failure> {
         if bytes > SMALL_INPUT_BYTES_MAX && !self.budget.admits_request(bytes) {
             *counted = None;
-            *counted = Some(self.spare(head, bytes)?);
+            *counted = Some(self.reserve_spare(head, bytes)?);
             return Ok(());
         }
         if bytes <= UNCOUNTED_BYTES_MAX {
@@ -255,7 +255,7 @@ impl Admission {
 }
 
 /// Counts the commas of JSON that lie outside its strings.
-fn separators(json: &[u8]) -> usize {
+fn count_commas(json: &[u8]) -> usize {
     let (mut count, mut is_in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.find(|byte| matches!(byte, b',' | b'"' | b'\\')) {
         match byte {
@@ -267,7 +267,7 @@ fn separators(json: &[u8]) -> usize {
     count
 }
 
-/// Returns the holder to which a request's reservations are charged before its database is resolved.
+/// Returns the budget account for a request: that of the database name in it, or else the node's.
 fn holder(head: &Parts) -> Holder {
     paths::database_of(head).map_or(Holder::NODE, |name| Holder::named(&name))
 }
@@ -318,5 +318,5 @@ fn no_memory(pool: &str) -> Failure {
 /// Returns D1's overload error, word for word.
 fn overloaded() -> Failure {
     let text = "D1 DB is overloaded. Too many requests queued.";
-    Failure::overloaded(text).retry_after(OVERLOADED_WAIT)
+    Failure::overloaded(text).retry_after(OVERLOAD_RETRY_DELAY)
 }

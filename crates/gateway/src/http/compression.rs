@@ -1,13 +1,11 @@
-//! Compresses answers, for clients that accept it and for nodes that have forwarded a request.
+//! Compresses responses, for clients that accept it and for nodes that have forwarded a request.
 //!
-//! An answer is compressed in steps, as the receiver reads it. The first step runs before the headers are sent: if it saves little,
-//! the answer is sent uncompressed.
+//! A body is compressed chunk by chunk, as the receiver reads it. The first chunk is a trial, made before the headers are sent: if it
+//! shrinks too little, the whole response is sent uncompressed.
 //!
-//! Between nodes, compression is applied after the CRC, and has headers of its own. The forwarding node undoes it
-//! ([`tidemark_router::http::decompression`]), so its handlers see plain answers.
-//!
-//! Trap: `Accept-Encoding` in a forwarded request is the client's. A node of 0.1.0 passes it on even for a WebSocket, whose
-//! answers it must read itself.
+//! Between nodes, the body's CRC is computed first, and the forwarding node decompresses ([`tidemark_router::http::decompression`]).
+//! Nodes negotiate this with private headers, because a forwarded `Accept-Encoding` is the client's: version 0.1.0 passes it on even
+//! for WebSocket requests, whose responses that node must parse itself.
 
 use std::io;
 use std::sync::Arc;
@@ -34,10 +32,10 @@ const ANSWER_BYTES_MIN: u64 = 1400;
 const STEP_BYTES_MAX: usize = 256 << 10;
 /// A step up to this size is compressed inline instead of on another thread.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-/// Compression must save one byte in this many.
-const SAVED_ONE_IN: usize = 10;
+/// Compression is used only if it saves at least 1/N of the bytes.
+const MIN_SAVING_DIVISOR: usize = 10;
 
-/// Returns whether an answer is certainly too short to compress. Point reads pay for nothing but this check.
+/// Whether a response is known to be too short to compress. This cheap check keeps point reads fast.
 pub(crate) fn is_short(response: &Response) -> bool {
     let bytes = response.body().size_hint().upper();
     bytes.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN)
@@ -99,7 +97,7 @@ impl Compressor {
         // A few bytes from the start of a stream do not show how well the rest compresses.
         let is_conclusive = is_whole || plain_bytes > INLINE_BYTES_MAX;
         let pays = |output: &Bytes| {
-            !is_conclusive || output.len() < plain_bytes - plain_bytes / SAVED_ONE_IN
+            !is_conclusive || output.len() < plain_bytes - plain_bytes / MIN_SAVING_DIVISOR
         };
         match encode(&*self.threads, encoder, sample.clone(), is_whole).await {
             Ok((encoder, first)) if pays(&first) => {

@@ -72,8 +72,7 @@ pub(crate) fn allow(origins: &[Origin], headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether a browser's page may send this request. App routes rely only on tokens, so any origin is allowed. But test users' tokens
-/// are given only to pages on this machine.
+/// Whether CORS allows a request to an app's route: from any origin, but for `/test-token` only from loopback origins.
 pub(crate) fn allow_for_app(path: &str, headers: &HeaderMap) -> bool {
     let Some(origin) = path
         .strip_prefix(APPS)
@@ -95,7 +94,7 @@ pub(crate) async fn answer(router: Router, request: Request) -> Result<Response,
         request.headers_mut().remove(SEC_FETCH_SITE);
         request
     });
-    // A wildcard would not cover `authorization`.
+    // Echo the requested headers, since `*` in `Access-Control-Allow-Headers` does not cover `authorization`.
     let cors = CorsLayer::permissive()
         .allow_origin(AllowOrigin::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
@@ -115,8 +114,8 @@ struct AnyOrigin {
     vary: Option<HeaderValue>,
 }
 
-/// Lets any page read the answer to a URL that has its own token. A shared cache gives one copy to all pages, and many CDNs ignore
-/// `Vary: origin`. So this answer must not depend on the request's origin.
+/// Allows all origins, for a response whose URL contains the token. Echoing the request's origin would not work: many CDNs ignore
+/// `Vary: origin`, and serve one cached copy to all.
 pub fn allow_any(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));

@@ -46,8 +46,8 @@ pub fn database(path: DatabasePath) -> Result<String, Failure> {
     Ok(database)
 }
 
-/// Returns the database of a request whose path names none.
-pub fn outside_path(head: &Parts) -> Result<String, Failure> {
+/// Returns the database name from the `x-namespace` header, or else from the first label of `Host`.
+pub fn database_in_headers(head: &Parts) -> Result<String, Failure> {
     if let Some(named) = head.headers.get(&NAMESPACE) {
         let named = named.to_str().map(str::to_owned);
         return named.map_err(|_| Failure::bad_request("x-namespace is not plain text"));
@@ -75,7 +75,7 @@ pub(crate) fn database_of(head: &Parts) -> Option<Cow<'_, str>> {
         | ["db" | "d1", name, ..] => Some(name.into()),
         ["client" | "tidemark" | "metrics", ..] => None,
         ["query" | "execute"] => header::text(&head.headers, headers::DATABASE).map(Cow::from),
-        _ => outside_path(head).ok().map(Cow::from),
+        _ => database_in_headers(head).ok().map(Cow::from),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Limits long-lived connections: clients' WebSockets, their HTTP streams, and the connections that relay them.
 //!
-//! These never time out, so they must not use up the connection slots for queries. A handler takes a permit here and puts it into its
-//! response. The server then releases the connection's slot, and holds this permit instead.
+//! They never time out, so under the ordinary connection limit they could lock out queries. A handler therefore takes a
+//! `SocketPermit` and attaches it to its response. The server then stops counting that connection against the ordinary limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tidemark_protocol::Failure;
 use tokio_util::sync::CancellationToken;
 
 /// The retry delay for a client that got no permit.
-const RETRY_WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The approximate memory of a subscriber's socket, or of a connection that relays one.
 pub const SUBSCRIBER_BYTES: usize = 16 << 10;
 /// The approximate memory of a libSQL client's WebSocket.
@@ -51,7 +51,7 @@ impl Sockets {
         let before = pool.used() - usize::from(permit.is_some());
         let reason = match permit {
             None => "which is its limit",
-            // The last quarter of the handles stays for the log, other nodes and queries.
+            // Keep a quarter of the file descriptors free for the Raft log, connections to other nodes, and queries.
             Some(_) if before + handles.databases.used() >= handles.limit / 4 * 3 => {
                 "and no file handles for more"
             }
@@ -70,7 +70,7 @@ impl Sockets {
         let text = format!(
             "This node has {before} WebSockets and streams open, {reason}: try again later, or use another node"
         );
-        Err(Failure::overloaded(text).retry_after(RETRY_WAIT))
+        Err(Failure::overloaded(text).retry_after(RETRY_DELAY))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Turns a client's request into a WebSocket.
+//! Upgrades a client's request to a WebSocket, using tungstenite directly.
 //!
-//! axum's own socket is not used, because it cannot send fragments and hides its connection. The library's buffers keep the size
-//! of the largest frame, at both ends.
+//! tungstenite's buffers grow to the largest frame and never shrink. Keeping them small requires sending fragments and accessing the
+//! underlying connection, and axum's WebSocket type allows neither.
 
 mod metered;
 mod socket;
@@ -25,10 +25,10 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 
 pub use self::metered::{Metered, Refused};
-pub use self::socket::{SEND_WAIT, Socket};
+pub use self::socket::{SEND_TIMEOUT, Socket};
 
 /// How long a socket stays open without an accepted `hello`.
-pub const HELLO_WAIT: Duration = Duration::from_secs(75);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(75);
 /// The maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 123;
 

@@ -1,7 +1,4 @@
-//! A histogram of durations that needs no lock.
-//!
-//! Every request of every database is counted in one. The histogram of prometheus-client has a lock, which they would
-//! all share.
+//! A lock-free histogram of request durations. prometheus-client's histogram has a lock, on which all requests would contend.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,9 +11,9 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 /// The upper bound of the first bucket, in nanoseconds. Each further bucket doubles it.
 const FIRST_NS: u64 = 50_000;
 /// The last of the bounded buckets ends at 26 s.
-const BOUNDED: usize = 20;
+const FINITE_BUCKETS: usize = 20;
 /// One more bucket has all longer durations.
-const BUCKETS: usize = BOUNDED + 1;
+const BUCKETS: usize = FINITE_BUCKETS + 1;
 
 /// A histogram of durations. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +37,7 @@ impl Durations {
 fn bucket(ns: u64) -> usize {
     let times = ns.saturating_sub(1) / FIRST_NS;
     let doublings = u64::BITS - times.leading_zeros();
-    (doublings as usize).min(BOUNDED)
+    (doublings as usize).min(FINITE_BUCKETS)
 }
 
 impl TypedMetric for Durations {
@@ -54,7 +51,7 @@ impl EncodeMetric for Durations {
         // The loads are not one snapshot, so the counts and the sum may differ by concurrent observations.
         let counts = self.0.counts.each_ref();
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
-        let bounds = (0..BOUNDED).map(|at| seconds(FIRST_NS << at));
+        let bounds = (0..FINITE_BUCKETS).map(|at| seconds(FIRST_NS << at));
         let buckets: Vec<_> = bounds.chain([f64::INFINITY]).zip(counts).collect();
         let sum = seconds(self.0.sum_ns.load(Ordering::Relaxed));
         encoder.encode_histogram::<NoLabelSet>(sum, counts.iter().sum(), &buckets, None)

@@ -1,7 +1,6 @@
 //! Converts metrics to Prometheus' text format 0.0.4, for collectors that do not read OpenMetrics.
 //!
-//! The formats differ little: here a counter's family has the name of its samples, there are no units, and there is no
-//! end marker.
+//! In that format, a counter's `# HELP` and `# TYPE` lines include the `_total` suffix, and there is no `# UNIT` or `# EOF`.
 
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
@@ -27,7 +26,7 @@ pub(crate) fn is_plain_wanted(headers: &HeaderMap) -> bool {
 /// Converts OpenMetrics text to Prometheus' text format.
 pub(crate) fn plain(openmetrics: &str) -> String {
     let mut out = String::with_capacity(openmetrics.len());
-    // A family's name depends on its type, which follows the help.
+    // Hold back each HELP line until the TYPE line, since the type determines the name's suffix.
     let mut help = None;
     for line in openmetrics.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
@@ -55,7 +54,7 @@ pub(crate) fn plain(openmetrics: &str) -> String {
 }
 
 /// Keeps one family of an OpenMetrics text. A trailing `*` matches any rest of the name.
-pub(crate) fn only(openmetrics: &str, family: &str) -> String {
+pub(crate) fn filter_family(openmetrics: &str, family: &str) -> String {
     let matches = |name: &str| {
         family
             .strip_suffix('*')
@@ -84,11 +83,11 @@ mod tests {
     fn one_family_is_shown_alone() {
         let all = "# HELP a One.\n# TYPE a counter\na_total 1\n# HELP a_b Two.\n# TYPE a_b gauge\na_b{x=\"# \"} 2\n# EOF\n";
         assert_eq!(
-            only(all, "a"),
+            filter_family(all, "a"),
             "# HELP a One.\n# TYPE a counter\na_total 1\n# EOF\n"
         );
-        assert_eq!(only(all, "a*"), all);
-        assert_eq!(only(all, "b"), "# EOF\n");
+        assert_eq!(filter_family(all, "a*"), all);
+        assert_eq!(filter_family(all, "b"), "# EOF\n");
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! A stream that bounds the memory which a client's input takes before any pool counts it, and how long a write may stall.
+//! Wraps a client's connection to limit the memory of its buffered input, and to time out stalled writes.
 //!
-//! hyper doubles the read buffer of an HTTP/1.1 connection whenever a read fills it, up to 400 KiB, and an idle connection keeps it.
-//! Its own bound on the buffer would also bound the head of a request. So no read gets enough to make the buffer grow beyond 16 KiB.
+//! hyper doubles an HTTP/1.1 read buffer whenever a read fills it, up to 400 KiB, and keeps it while idle. Lowering hyper's limit
+//! would also limit the size of request headers. Instead, this wrapper caps each read just below 16 KiB, so the buffer stops
+//! doubling.
 //!
-//! No pool counts headers, small bodies and partial messages. If many connections have nearly filled the memory with them, reads fail
-//! for clients that keep sending, which closes their connections. The connections of other nodes are exempt.
+//! Headers, small bodies and partial messages are not charged to the memory budget. So when memory is nearly exhausted, reads fail
+//! for clients that keep sending, which closes their connections. Connections from other nodes are exempt.
 
 use std::io;
 use std::pin::Pin;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use tidemark_host::budget::Budget;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::Slot;
+use super::ConnectionState;
 use super::write_timeout::WriteTimeout;
 use crate::http::admission::SMALL_INPUT_BYTES_MAX;
 
@@ -26,9 +27,9 @@ const READ_BYTES_MAX: usize = (16 << 10) - 1;
 pub(super) struct BoundedStream<S> {
     stream: S,
     budget: Arc<Budget>,
-    slot: Arc<Mutex<Slot>>,
+    slot: Arc<Mutex<ConnectionState>>,
     /// The bytes that were read since the last write.
-    unanswered: usize,
+    read_since_write: usize,
     /// Input was dropped for lack of memory, so all later reads must fail.
     is_cut_off: bool,
     write_timeout: WriteTimeout,
@@ -38,20 +39,20 @@ impl<S> BoundedStream<S> {
     pub(super) fn new(
         stream: S,
         budget: Arc<Budget>,
-        slot: Arc<Mutex<Slot>>,
+        slot: Arc<Mutex<ConnectionState>>,
         write_wait: Duration,
     ) -> Self {
         Self {
             stream,
             budget,
             slot,
-            unanswered: 0,
+            read_since_write: 0,
             is_cut_off: false,
             write_timeout: WriteTimeout::new(write_wait),
         }
     }
 
-    fn is_of_node(&self) -> bool {
+    fn is_from_peer(&self) -> bool {
         let slot = self.slot.lock();
         slot.has_served_node || (slot.protocol == Protocol::WebSocket && slot.socket.is_none())
     }
@@ -82,8 +83,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for BoundedStream<S> {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         }
         let read = buffer.filled().len() - before;
-        self.unanswered = self.unanswered.saturating_add(read);
-        if self.unanswered > SMALL_INPUT_BYTES_MAX && !self.is_of_node() {
+        self.read_since_write = self.read_since_write.saturating_add(read);
+        if self.read_since_write > SMALL_INPUT_BYTES_MAX && !self.is_from_peer() {
             self.is_cut_off |= !self.budget.admits_input(read);
         }
         if !self.is_cut_off {
@@ -100,9 +101,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedStream<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.unanswered = 0;
+        self.read_since_write = 0;
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.write_timeout.timed(cx, written)
+        self.write_timeout.check_stall(cx, written)
     }
 
     fn poll_write_vectored(
@@ -110,9 +111,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedStream<S> {
         cx: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.unanswered = 0;
+        self.read_since_write = 0;
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
-        self.write_timeout.timed(cx, written)
+        self.write_timeout.check_stall(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -121,12 +122,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BoundedStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.write_timeout.timed(cx, flushed)
+        self.write_timeout.check_stall(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.write_timeout.timed(cx, shut)
+        self.write_timeout.check_stall(cx, shut)
     }
 }
 
@@ -140,9 +141,9 @@ mod tests {
     use super::*;
 
     fn endless(budget: &Arc<Budget>, protocol: Protocol) -> impl AsyncRead + AsyncWrite {
-        let slot = Slot {
+        let slot = ConnectionState {
             protocol,
-            ..Slot::default()
+            ..ConnectionState::default()
         };
         BoundedStream::new(
             join(repeat(7), sink()),
@@ -167,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_memory_ends_long_input_but_neither_short_requests_nor_a_node_s_socket() {
         let budget = Budget::new(Sizes::default());
-        budget.keep_within(100, || Some(100));
+        budget.limit_memory(100, || Some(100));
         let _crowd = budget.sockets.reserve_anyway(Holder::NODE, 1000);
         let (mut client, mut buffer) = (endless(&budget, Protocol::Http1), [0; 4096]);
         for _ in 0..10 {

@@ -1,8 +1,7 @@
-//! The timer with which a connection waits for the head of its next request.
+//! A cheap timer for hyper's header read timeout.
 //!
-//! That wait begins and ends with every request. A timer for each would enter and leave the runtime's timer wheel
-//! thousands of times a second. So a connection keeps one timer, armed for its earliest wait. If it fires after a new
-//! wait has begun, it is armed again.
+//! hyper starts a new timeout for every request, which would update Tokio's timer wheel thousands of times a second. Instead, each
+//! connection reuses one timer. If it fires before the current timeout's deadline, it is reset to that deadline.
 
 use std::pin::Pin;
 use std::sync::Arc;

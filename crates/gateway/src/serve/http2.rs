@@ -46,9 +46,9 @@ const SEND_BUFFER_BYTES: usize = 128 << 10;
 /// The header size limit. hyper's default would refuse a token that names many databases.
 const HEAD_BYTES_MAX: u32 = 256 << 10;
 /// After GOAWAY, an idle connection waits this long for requests in flight. An idle client may never acknowledge it.
-const GOAWAY_WAIT: Duration = Duration::from_secs(1);
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// An answer waits this long for the rest of a body that its handler did not read.
-const UNREAD_WAIT: Duration = Duration::from_secs(2);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn serve(
     io: Box<dyn Io>,
@@ -58,7 +58,7 @@ pub(super) async fn serve(
 ) {
     let service = Arc::new(service);
     let (opener, mut opened) = mpsc::unbounded_channel();
-    let connection = Builder::new(Opener(opener))
+    let connection = Builder::new(StreamExecutor(opener))
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
@@ -104,7 +104,7 @@ pub(super) async fn serve(
         }
         if streams.is_empty() {
             let wait = if is_closing {
-                GOAWAY_WAIT
+                GOAWAY_TIMEOUT
             } else {
                 config.head_wait
             };
@@ -132,14 +132,14 @@ async fn answer(
         response.extensions_mut().insert(failure);
         if service
             .dispatch
-            .invite_retry(request.headers(), &mut response)
+            .make_retryable(request.headers(), &mut response)
         {
             cors::allow_any(&mut response);
         }
         response
     };
     if let Some(permit) = response.extensions().get() {
-        stream.stay_open(permit);
+        stream.mark_long_lived(permit);
     }
     Ok(response.map(|body| StreamBody::new(body, stream)))
 }
@@ -156,16 +156,17 @@ async fn answer_and_discard(
     let lent = Body::from_stream(poll_fn(move |cx| lent.lock().poll_next_unpin(cx)));
     let response = service.answer(Request::from_parts(head, lent)).await;
     if let Some(rest) = Arc::into_inner(body) {
-        let _ = timeout(UNREAD_WAIT, discard(rest.into_inner())).await;
+        let _ = timeout(DISCARD_TIMEOUT, discard(rest.into_inner())).await;
     }
     response
 }
 
-/// An executor that queues new streams for [`serve`], which drains it before reading more. So [`STREAMS_MAX`] bounds it.
+/// A hyper executor that sends each new stream's future to [`serve`]. The channel holds at most [`STREAMS_MAX`], because it is
+/// emptied before the connection reads more.
 #[derive(Clone)]
-struct Opener(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+struct StreamExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Opener {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, work: F) {
         // Without a receiver, the connection has ended.
         drop(self.0.send(Box::pin(work)));

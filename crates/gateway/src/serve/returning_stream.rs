@@ -1,4 +1,4 @@
-//! A stream that returns to its lender when the borrower drops it.
+//! A wrapper that sends a connection's stream back to the server over a channel when it is dropped.
 //!
 //! After an upgrade, hyper hands the stream to the task of a WebSocket and reports the connection as finished. Getting the
 //! stream back tells the server when the connection really ends.
@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 /// A stream that is sent back to the server when dropped. The field is `None` only during the drop.
-pub(super) struct ReturningStream(Option<(Box<dyn Io>, Back)>);
+pub(super) struct ReturningStream(Option<(Box<dyn Io>, ReturnSender)>);
 
 /// Returns the stream to its lender.
-type Back = oneshot::Sender<Box<dyn Io>>;
+type ReturnSender = oneshot::Sender<Box<dyn Io>>;
 
 impl ReturningStream {
     /// Returns the stream for the borrower, and the receiver that gets it back.

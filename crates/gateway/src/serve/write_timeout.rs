@@ -1,7 +1,7 @@
-//! Times writes out if the peer reads nothing.
+//! Fails a write that stays blocked for too long because the client has stopped reading.
 //!
-//! The node aborts a response when the client has not read a byte for a while. A slow client is served to the end, if the node sees
-//! it read: Linux reports room only when a third of the send buffer is free.
+//! Any progress restarts the timer. Linux unblocks a write only when a third of the send buffer is free, so a slow client must read
+//! that much within the timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ impl WriteTimeout {
     }
 
     /// Returns the result of a write, and starts, checks or stops the timer.
-    pub(super) fn timed<T>(
+    pub(super) fn check_stall<T>(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,

@@ -1,9 +1,8 @@
 //! Replaces the literals in a request's SQL, so that one query with many values counts as one.
 //!
-//! A word in double quotes is a name, or a string if no column has that name. Only SQLite knows the columns, so the
-//! position decides here. The word counts as a string where values stand (after a comparison, in `VALUES` and `IN`
-//! lists), and if it does not look like a name. It counts as a name next to a dot, and after a keyword that a table
-//! follows.
+//! SQLite treats a double-quoted word as a string if no column has that name. This module has no schema, so it guesses from context.
+//! The word is an identifier next to a dot or after a keyword such as `FROM`. Otherwise it is a string if it follows a comparison, is
+//! in a `VALUES` or `IN` list, or does not look like an identifier.
 
 use tidemark_protocol::Statement;
 use tidemark_protocol::sql::{Token, TokenKind, tokens};
@@ -13,7 +12,7 @@ const TEXT_BYTES_MAX: usize = 2048;
 /// The number of bytes that are examined, over all texts of a request.
 pub(super) const SCANNED_BYTES_MAX: usize = 16 << 10;
 /// This marks text that was left out.
-const MORE: &str = " …";
+const ELLIPSIS: &str = " …";
 
 /// Joins the statements of a request into one text. Consecutive statements that differ only in literals appear once.
 pub(crate) fn without_literals(statements: &[Statement]) -> String {
@@ -23,10 +22,10 @@ pub(crate) fn without_literals(statements: &[Statement]) -> String {
     for statement in statements {
         let beyond = statement.sql.len() > budget || all.len() > TEXT_BYTES_MAX;
         if !all.is_empty() && beyond {
-            all.push_str(MORE);
+            all.push_str(ELLIPSIS);
             break;
         }
-        let text = replaced(&statement.sql, &mut budget);
+        let text = replace_literals(&statement.sql, &mut budget);
         if before.as_ref() == Some(&text) {
             continue;
         }
@@ -37,20 +36,20 @@ pub(crate) fn without_literals(statements: &[Statement]) -> String {
         before = Some(text);
     }
     if all.len() > TEXT_BYTES_MAX {
-        all.truncate(all.floor_char_boundary(TEXT_BYTES_MAX - MORE.len()));
-        all.push_str(MORE);
+        all.truncate(all.floor_char_boundary(TEXT_BYTES_MAX - ELLIPSIS.len()));
+        all.push_str(ELLIPSIS);
     }
     all
 }
 
 /// Whether [`without_literals`] left out the end of this text.
 pub fn is_cut(text: &str) -> bool {
-    text.ends_with(MORE)
+    text.ends_with(ELLIPSIS)
 }
 
 /// Replaces each literal by `?`, and each comment or run of blanks by one blank. It drops what is not SQL or exceeds
 /// the budget, since that may hold private data.
-fn replaced(sql: &str, budget: &mut usize) -> String {
+fn replace_literals(sql: &str, budget: &mut usize) -> String {
     let scanned = &sql[..sql.floor_char_boundary(*budget)];
     *budget -= scanned.len().min(*budget);
     if scanned.len() < sql.len() {
@@ -65,7 +64,7 @@ fn replaced(sql: &str, budget: &mut usize) -> String {
     let count = tokens.len().saturating_sub(usize::from(!whole));
     let mut text = write(&tokens[..count], scanned.len());
     if !whole {
-        text.push_str(MORE);
+        text.push_str(ELLIPSIS);
     }
     let text = text.trim_matches([' ', ';']);
     text.to_owned()
@@ -138,7 +137,11 @@ mod tests {
     use super::*;
 
     fn check(sql: &str, want: &str) {
-        assert_eq!(replaced(sql, &mut SCANNED_BYTES_MAX.clone()), want, "{sql}");
+        assert_eq!(
+            replace_literals(sql, &mut SCANNED_BYTES_MAX.clone()),
+            want,
+            "{sql}"
+        );
     }
 
     #[test]
@@ -185,7 +188,7 @@ mod tests {
             "SELECT 1, 'secret".to_owned(),
             format!("SELECT '{}'", "secret".repeat(10_000)),
         ] {
-            let text = replaced(&sql, &mut SCANNED_BYTES_MAX.clone());
+            let text = replace_literals(&sql, &mut SCANNED_BYTES_MAX.clone());
             assert!(!text.contains("secret"), "{text}");
         }
     }

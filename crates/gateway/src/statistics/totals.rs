@@ -1,4 +1,4 @@
-//! Sums over requests.
+//! Totals of query statistics, per hour and per query text.
 
 use std::time::Duration;
 

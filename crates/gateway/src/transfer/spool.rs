@@ -1,8 +1,7 @@
 //! The spool: a directory for uploaded files, and for exports that wait to be downloaded.
 //!
-//! A file lasts as long as its [`SpoolFile`] is held, and [`Spool::open`] removes what a crash has left. The files have
-//! a total limit, and leave the last of the disk's space to the log, because a node that cannot write its log must
-//! stop.
+//! A file lasts as long as its [`SpoolFile`] is held, and [`Spool::open`] removes what a crash has left. The total size is limited.
+//! Some disk space is always left free, because a node that cannot write its Raft log must stop.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -29,7 +28,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The minimum disk space charged for a file.
 const FILE_BYTES_MIN: u64 = 4096;
 /// How long a client should wait after the spool was full.
-const FULL_WAIT: Duration = Duration::from_secs(30);
+const FULL_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The prefix of the folders in which files are converted.
 pub const CONVERSION_PREFIX: &str = "converting-";
@@ -99,7 +98,7 @@ impl From<SpoolError> for Failure {
             | SpoolError::Files { .. }
             | SpoolError::LowDisk { .. }
             | SpoolError::Share { .. }
-            | SpoolError::Io { .. } => Failure::overloaded(text).retry_after(FULL_WAIT),
+            | SpoolError::Io { .. } => Failure::overloaded(text).retry_after(FULL_RETRY_DELAY),
         }
     }
 }
@@ -116,7 +115,7 @@ impl Spool {
     pub fn open(config: SpoolConfig) -> io::Result<Arc<Self>> {
         config.directory.create_dir_all()?;
         for path in config.directory.list()? {
-            if is_ours(&path) && path.is_file() {
+            if is_spool_file(&path) && path.is_file() {
                 path.remove_file()?;
             } else if is_conversion_folder(&path) {
                 // This can fail while an orphaned converter still writes to the folder. The next start tries again.
@@ -140,7 +139,7 @@ impl Spool {
         Ok(SpoolWriter {
             file,
             checked_at: None,
-            keeps_to_share: false,
+            keeps_half_free: false,
             spooled: SpoolFile {
                 path,
                 bytes: 0,
@@ -156,7 +155,7 @@ impl Spool {
         made.expect("making a file does not panic")
     }
 
-    /// Reserves a slot and the minimum size for a new file.
+    /// Charges a new file to the spool's limits on file count and total size.
     fn count(self: &Arc<Self>) -> Result<FileQuota, SpoolError> {
         let budget = &self.config.budget;
         let (files, max) = (&budget.spool_files, budget.spool_files.size());
@@ -184,20 +183,20 @@ impl Spool {
     pub fn is_half_full(&self) -> bool {
         let budget = &self.config.budget;
         let pools = [&budget.spool_files, &budget.spool_bytes];
-        pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_share().is_err()
+        pools.iter().any(|pool| pool.used() > pool.size() / 2) || self.check_half_free().is_err()
     }
 
     /// Fails if there is no room for a new file.
     pub fn check_room(&self) -> Result<(), SpoolError> {
         let files = &self.config.budget.spool_files;
         match files.used() < files.size() {
-            true => self.check_share(),
+            true => self.check_half_free(),
             false => Err(SpoolError::Files { max: files.size() }),
         }
     }
 
     /// Fails if the spool's files take more disk space than remains free for the databases.
-    fn check_share(&self) -> Result<(), SpoolError> {
+    fn check_half_free(&self) -> Result<(), SpoolError> {
         let (used, free) = (self.config.budget.spool_bytes.used(), self.free_bytes()?);
         match used as u64 > free {
             true => Err(SpoolError::Share { used, free }),
@@ -243,7 +242,7 @@ pub struct SpoolWriter {
     file: DiskFile,
     /// The size of the file when the free space was last checked.
     checked_at: Option<u64>,
-    keeps_to_share: bool,
+    keeps_half_free: bool,
     spooled: SpoolFile,
 }
 
@@ -251,7 +250,7 @@ impl SpoolWriter {
     /// Limits the spool to half of the available disk space while writing, since the imported pages need the rest.
     pub fn for_import(self) -> Self {
         Self {
-            keeps_to_share: true,
+            keeps_half_free: true,
             ..self
         }
     }
@@ -261,8 +260,8 @@ impl SpoolWriter {
         let checked_at = self.checked_at;
         if checked_at.is_none_or(|at| spooled.bytes - at >= CHECK_EVERY_BYTES) {
             spooled.counted.spool.check_disk()?;
-            if self.keeps_to_share {
-                spooled.counted.spool.check_share()?;
+            if self.keeps_half_free {
+                spooled.counted.spool.check_half_free()?;
             }
             self.checked_at = Some(spooled.bytes);
         }
@@ -376,7 +375,7 @@ pub async fn read(file: &DiskFile, offset: u64, length: u64) -> io::Result<Vec<u
 }
 
 /// Whether a file is named like a spool file: a number with `.sql`.
-fn is_ours(path: &DiskPath) -> bool {
+fn is_spool_file(path: &DiskPath) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(|name| name.strip_suffix(".sql"))
         .is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))

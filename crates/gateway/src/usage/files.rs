@@ -75,7 +75,7 @@ impl Files {
         if self
             .folder
             .parent()
-            .is_some_and(|it| it.space().is_ok_and(|space| space.for_growth() == 0))
+            .is_some_and(|it| it.space().is_ok_and(|space| space.free_for_growth() == 0))
         {
             return Err(ErrorKind::StorageFull.into());
         }
@@ -111,7 +111,7 @@ impl Files {
         Ok(())
     }
 
-    /// Removes the oldest files. It goes by their number and not their age, so a clock that jumps ahead removes nothing.
+    /// Keeps the newest `DAYS_KEPT` files before today. It counts files, so that a clock jump cannot expire them all.
     fn remove_old(&self, today: Day) -> io::Result<()> {
         let earlier = self.days()?.into_iter().rev().filter(|day| *day < today);
         for day in earlier.skip(DAYS_KEPT) {

@@ -1,16 +1,16 @@
-//! A voter fetches the history that it lacks from the other members, in the background.
+//! Backfill: a background task that fills gaps in this voter's history from the other members of its Raft group.
 //!
-//! History is missing after the voter received whole databases instead of log entries, and after any other gap. For each member in turn:
+//! A gap arises, for example, when the voter catches up by snapshot instead of by Raft log entries. For each member in turn:
 //!
 //! 1. The voter compares the member's files of each database with the ranges that its own history lacks.
 //! 2. It downloads the files that overlap such a range, and extracts the missing transactions ([`Merge`]).
 //! 3. It restores the new states, and compares their checksums.
 //! 4. It syncs the new files and renames them into its history. A crash before that leaves only a scratch folder.
 //!
-//! It skips the deleted databases whose jurisdiction does not include its region.
+//! A deleted database is skipped if its data may not be stored in this voter's region.
 //!
 //! The voter retries a member that does not answer or lacks the history endpoints, until that member answers or leaves. When all have
-//! answered, the file `fetched` records that, and the next start asks no member.
+//! answered, the file `fetched` records that, and the backfill is not repeated after a restart.
 
 use std::collections::HashSet;
 use std::io;
@@ -40,7 +40,7 @@ use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
 /// This file holds the time of the last gap that was backfilled from all members, in milliseconds since 1970.
-const FETCHED: &str = "fetched";
+const FETCHED_FILE: &str = "fetched";
 /// The retry backoff grows from `RETRY_MIN` to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ pub(super) struct BackfillState {
 }
 
 impl BackfillState {
-    /// `is_new` means that the log has everything from the beginning of the cell, so no member can have more.
+    /// Loads the progress. `is_new` means that the Raft log was never purged, so there is nothing to backfill.
     pub(super) fn open(
         root: &DiskPath,
         shared: &Arc<Shared>,
@@ -68,7 +68,7 @@ impl BackfillState {
         registry: &mut Registry,
     ) -> Arc<Self> {
         let since_ms = shared.coverage.lock().since_ms;
-        let noted = root.join(FETCHED).read_to_string().ok();
+        let noted = root.join(FETCHED_FILE).read_to_string().ok();
         let is_done = is_new || noted.is_some_and(|text| text.trim().parse() == Ok(since_ms));
         let state = Arc::new(Self {
             tried: AtomicUsize::new(if is_done { 0 } else { NEVER }),
@@ -167,11 +167,11 @@ impl Archive {
         let mut since_ms = self.shared.coverage.lock().since_ms;
         loop {
             if done == gaps() {
-                // Catch up first: while a new voter replays the log or receives whole databases, its gaps are not counted yet.
+                // Catch up with the leader first: a new voter only detects its gaps while it applies the Raft log or a snapshot.
                 databases.caught_up().await;
             }
             if done == gaps() {
-                self.note_fetched(since_ms).await;
+                self.save_backfill_time(since_ms).await;
                 self.backfill.done.store(done, Ordering::Release);
                 while done == gaps() {
                     self.shared.gap_opened.notified().await;
@@ -200,8 +200,8 @@ impl Archive {
         }
     }
 
-    async fn note_fetched(&self, since_ms: u64) {
-        let (path, text) = (self.root.join(FETCHED), since_ms.to_string());
+    async fn save_backfill_time(&self, since_ms: u64) {
+        let (path, text) = (self.root.join(FETCHED_FILE), since_ms.to_string());
         let noted = self.on_thread(move || match path.read_to_string() {
             Ok(noted) if noted == text => Ok(()),
             Ok(_) | Err(_) => path.replace(text.as_bytes()),
@@ -259,7 +259,7 @@ impl Archive {
         for database in histories.databases {
             let mut fetched = self.fetch_one(databases, peer, database, 0).await;
             if matches!(fetched, Err(FetchError::Changed)) {
-                // Retry once: the first write since the gap has arrived, and the missing ranges do not change after that write.
+                // The first write after the gap changed the missing ranges during the fetch. That happens only once, so retry once.
                 fetched = self.fetch_one(databases, peer, database, 0).await;
             }
             match fetched {
@@ -294,7 +294,7 @@ impl Archive {
                 // Leave a history that failed its restore test unchanged, for the operator to inspect.
                 return Ok((own.clone(), Vec::new()));
             }
-            let is_open = !is_recording && !is_beginning(directory)?;
+            let is_open = !is_recording && !awaits_base_image(directory)?;
             let later = if is_open {
                 MissingTail::All
             } else {
@@ -326,7 +326,7 @@ impl Archive {
         if (segments.is_empty() && !lacks_image) || is_expired {
             return Ok(());
         }
-        let ended = end(&own);
+        let ended = last_position(&own);
         let scratch = TempDir::at(self.scratch(database));
         if listing.linked && depth < Link::ANCESTORS_MAX {
             // Fetch the parent first: the link resolves against the parent's local history, a sibling of the scratch folder.
@@ -341,7 +341,7 @@ impl Archive {
             .stage(peer, wanted, (own, missing_ranges), scratch.path())
             .await?;
         let history = Arc::new(merge.history().clone());
-        if let Some(newest) = end(&history).filter(|newest| Some(*newest) != ended) {
+        if let Some(newest) = last_position(&history).filter(|newest| Some(*newest) != ended) {
             // The new last state must be restorable, because the next transaction would build on it.
             history.check_newest(newest)?;
         }
@@ -367,7 +367,7 @@ impl Archive {
         let (theirs, staging) = (scratch.to_owned(), scratch.join("staging"));
         self.download(peer, database, segments, &theirs).await?;
         let folder = theirs.clone();
-        let added = self.on_thread_reading(move || {
+        let added = self.run_with_read_lock(move || {
             let source = History::open(&folder)?;
             let mut merge = Merge::begin(own, &staging, PAGES)?;
             for missing in missing_ranges {
@@ -384,13 +384,13 @@ impl Archive {
             }
             self.download(peer, database, vec![image], &theirs).await?;
             let folder = theirs.clone();
-            let added = self.on_thread_reading(move || {
+            let added = self.run_with_read_lock(move || {
                 merge.add_images(&History::open(&folder)?)?;
                 Ok::<_, ArchiveError>(merge)
             });
             merge = added.await??;
         }
-        let synced = self.on_thread_reading(move || {
+        let synced = self.run_with_read_lock(move || {
             for error in merge.take_losses() {
                 tracing::error!(%database, %error, "a part of a member's history is not kept");
             }
@@ -430,7 +430,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Installs fetched files. `ended` and `removals` were read with the missing ranges, and detect concurrent changes.
+    /// Installs the fetched files, unless the local history changed meanwhile. `ended` and `removals` are its last position and the
+    /// removal counter from before the fetch.
     async fn install(
         &self,
         database: LocalId,
@@ -440,7 +441,7 @@ impl Archive {
     ) -> Result<(), FetchError> {
         // Lock `reading` before `beginning`, because the state machine waits for `beginning`.
         let reading = Arc::clone(&self.reading).read_owned().await;
-        let is_longer = end(merge.history()) != ended;
+        let is_longer = last_position(merge.history()) != ended;
         let _exclusive = match is_longer {
             true => Some(self.beginning.lock().await),
             false => None,
@@ -453,7 +454,10 @@ impl Archive {
         let installed = self.on_thread(move || {
             let _reading = reading;
             let directory = merge.history().directory();
-            if is_longer && (is_beginning(directory)? || end(&History::open(directory)?) != ended) {
+            if is_longer
+                && (awaits_base_image(directory)?
+                    || last_position(&History::open(directory)?) != ended)
+            {
                 return Err(FetchError::Changed);
             }
             let paths = merge.install()?;
@@ -472,12 +476,12 @@ impl Archive {
 }
 
 /// Returns the newest state of a history.
-fn end(history: &History) -> Option<Position> {
+fn last_position(history: &History) -> Option<Position> {
     history.stretches().last().map(|stretch| stretch.last)
 }
 
 /// Whether the history in this folder is about to restart with an image. Nothing may be added to its end then.
-fn is_beginning(directory: &DiskPath) -> Result<bool, ArchiveError> {
+fn awaits_base_image(directory: &DiskPath) -> Result<bool, ArchiveError> {
     Ok(directory.exists() && !markers(directory)?.is_empty())
 }
 

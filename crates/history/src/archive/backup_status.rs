@@ -1,6 +1,6 @@
 //! The status of the archive's backup: its name, its stores, how current it is, and whether it could be restored.
 //!
-//! [`crate::backup`] reports these facts. The archive owns them, because its metrics exist without a backup too.
+//! [`crate::backup`] updates the status. It lives in the archive so that the metrics exist even if no backup is configured.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,14 +16,14 @@ use super::{Archive, HistoryError};
 /// This file holds the name of the folder's backup.
 pub(super) const NAME_FILE: &str = "copy";
 
-/// This file lists the stores of the last start, one a line.
+/// This file lists the backup stores that were configured at the last startup, one per line.
 const STORES_FILE: &str = "copy-places";
 
 /// This file lists the databases that could not be restored from the backup. A line has a UUID, a space, and the reason.
 const FAILED_FILE: &str = "copy-unproved";
 
 /// This file holds a time up to which everything was uploaded, in seconds since 1970.
-const UNTIL_FILE: &str = "copy-until";
+const UPLOADED_UNTIL_FILE: &str = "copy-until";
 
 /// The state of the backup.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(crate) struct UploadStatus {
     pub(crate) batches: watch::Sender<NeededBatches>,
 }
 
-/// The batches written since the last complete upload pass began. That pass re-uploaded the content of all earlier batches.
+/// The batch objects that a restore still needs: those written since the last complete upload pass began.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NeededBatches {
     /// The name of the first needed batch. The names of the others sort after it.
@@ -115,8 +115,7 @@ fn seconds(ms: u64) -> i64 {
 }
 
 impl Archive {
-    /// Returns the name of this folder's backup. Each folder has its own, even on the same node, because its history
-    /// differs.
+    /// Returns the random name under which this archive folder is backed up, creating it on first use.
     pub async fn backup_name(&self) -> Result<String, HistoryError> {
         let path = self.root.join(NAME_FILE);
         let new = format!("{:032x}", u128::from_be_bytes(self.random_bytes()));
@@ -146,16 +145,16 @@ impl Archive {
     }
 
     /// Records that this node starts with these stores.
-    pub(crate) fn note_stores(&self, stores: &str) -> io::Result<()> {
+    pub(crate) fn save_stores(&self, stores: &str) -> io::Result<()> {
         self.root.join(STORES_FILE).replace(stores.as_bytes())
     }
 
     /// Loads the time up to which the backup was complete before this start. A new backup starts at `now_ms`.
-    pub(crate) async fn resume_uploading(&self, now_ms: u64) -> Result<(), HistoryError> {
-        let path = self.root.join(UNTIL_FILE);
+    pub(crate) async fn load_upload_progress(&self, now_ms: u64) -> Result<(), HistoryError> {
+        let path = self.root.join(UPLOADED_UNTIL_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
         let Some(until) = noted.await? else {
-            return self.note_uploaded(now_ms).await;
+            return self.save_upload_progress(now_ms).await;
         };
         self.backup.until.set(seconds(now_ms).min(until));
         Ok(())
@@ -163,8 +162,8 @@ impl Archive {
 
     /// Records the time up to which everything is uploaded. It is persisted once a minute, so that a restart does not make a stalled
     /// backup look current.
-    pub(crate) async fn note_uploaded(&self, now_ms: u64) -> Result<(), HistoryError> {
-        let (until, path) = (seconds(now_ms), self.root.join(UNTIL_FILE));
+    pub(crate) async fn save_upload_progress(&self, now_ms: u64) -> Result<(), HistoryError> {
+        let (until, path) = (seconds(now_ms), self.root.join(UPLOADED_UNTIL_FILE));
         if self.backup.until.set(until) / 60 != until / 60 {
             // Ignore a write error: the backup only looks older than it is after the next start.
             let write = move || path.replace(format!("{until}\n").as_bytes());
@@ -174,7 +173,7 @@ impl Archive {
     }
 
     /// Records that an upload round has uploaded all that it can.
-    pub(crate) fn note_round(&self) {
+    pub(crate) fn count_upload_round(&self) {
         self.backup.rounds.send_modify(|rounds| *rounds += 1);
     }
 
@@ -188,7 +187,7 @@ impl Archive {
     }
 
     /// Resolves when the backup has all that is in the history now.
-    pub(crate) async fn uploaded(&self) {
+    pub(crate) async fn wait_for_upload(&self) {
         let mut rounds = self.backup.rounds.subscribe();
         // A round that began earlier may still be running, so wait for two.
         let enough = *rounds.borrow() + 2;
@@ -217,7 +216,7 @@ impl Archive {
     }
 
     /// Replaces the list that [`Archive::failed_backups`] returns.
-    pub(crate) async fn note_failed_backups(
+    pub(crate) async fn save_failed_backups(
         &self,
         failed_databases: BTreeMap<String, String>,
     ) -> Result<(), HistoryError> {

@@ -1,8 +1,7 @@
-//! Begins the history of a database with an image of its present state.
+//! Starts the history of a database with a base image: a copy of all its current pages. An empty database needs none.
 //!
-//! A snapshot holds that state before the first recorded transaction is applied, and a thread writes the image meanwhile.
-//! Until the image is in place, the folder has a marker file. If a crash leaves the marker, the history restarts. The empty
-//! database needs no image.
+//! A read snapshot is taken before the first recorded transaction is applied, and a thread writes the image from that snapshot. A
+//! marker file exists until the image is complete. If the marker is found after a crash, the history starts over with a new image.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +18,11 @@ use tokio::time::timeout;
 use super::files::{failed, remove_if_present};
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// Up to this database size, the first recorded transaction waits a few milliseconds for the image. After an upgrade, thousands of
-/// histories may begin at once, and each would otherwise keep a file open.
+/// Up to this database size, the base image is written synchronously, which takes a few milliseconds. Background jobs would each keep
+/// a file open, and after an upgrade thousands of histories may start at once.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// The longest wait for the database to apply what was committed before.
-const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// The extension of the marker file.
 const MARKER: &str = "imageless";
 
@@ -39,7 +38,7 @@ impl Archive {
     /// Begins or continues the history of a database, for a transaction from `base` to `next`. If the two are equal, there
     /// is no transaction.
     ///
-    /// `base` was the newest state at `newest_ms` or before. The current time cannot be used: a new voter replays the log much later.
+    /// `newest_ms` is a time by which the database had reached `base`. It is long ago if a new voter is replaying the Raft log.
     // The future is boxed because it is large and rarely needed, and `record` is awaited for every transaction.
     #[inline(never)]
     pub(super) fn begin(
@@ -92,7 +91,7 @@ impl Archive {
         };
         // Wait for the database to apply earlier commits; a busy one always lags a little. The timeout is short, because its writer
         // may be slow and this blocks the state machine.
-        let _ = timeout(CATCH_UP_WAIT, open.caught_up()).await;
+        let _ = timeout(CATCH_UP_TIMEOUT, open.caught_up()).await;
         let source = Arc::clone(open.database());
         let (directory, root) = (self.directory(database), self.root.clone());
         let shared = Arc::clone(&self.shared);
@@ -112,7 +111,7 @@ impl Archive {
                 // Another thread is already writing this image file.
                 return Err(HistoryError::Busy);
             }
-            let marker = mark(&directory, base)?;
+            let marker = create_marker(&directory, base)?;
             let end = Appender::begin(&directory, start(base, clock_ms))?;
             Ok((pinned, marker, end))
         });
@@ -129,8 +128,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Makes the history of a database restart, with its next transaction or a little later. Call it when the newest state,
-    /// `at`, is lost.
+    /// Makes a database's history start over with a new base image soon. Call it when its newest state, `at`, cannot be restored.
     pub(super) async fn restart(
         &self,
         database: LocalId,
@@ -138,7 +136,8 @@ impl Archive {
     ) -> Result<(), HistoryError> {
         let _exclusive = self.beginning.lock().await;
         let directory = self.directory(database);
-        self.on_thread(move || mark(&directory, at)).await??;
+        self.on_thread(move || create_marker(&directory, at))
+            .await??;
         // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = self
             .on_writer(move |writer| writer.interrupt(database))
@@ -190,7 +189,7 @@ impl Archive {
             };
             let written = image::write(&directory, &header, PAGES, page).and_then(|path| {
                 shared.report_synced(&path);
-                Ok(unmark(&marker)?)
+                Ok(remove_marker(&marker)?)
             });
             if let Err(error) = written {
                 tracing::error!(%database, %error, "no image for the history of a database");
@@ -208,7 +207,7 @@ impl Archive {
 }
 
 /// Checks whether the transaction from `base` to `next` continues a history. The blocks up to `base` are trusted: they were synced
-/// before the log was purged, or were written by this process.
+/// before the Raft log was purged, or were written by this process.
 pub(super) fn continuity(
     directory: &DiskPath,
     base: Position,
@@ -217,13 +216,13 @@ pub(super) fn continuity(
     let Some(end) = Appender::open(directory, &base)? else {
         return Ok(Continuity::Broken { base, clock_ms: 0 });
     };
-    // After a restart the log replays transactions that the history may have already.
+    // After a restart, the Raft log replays transactions that the history may have already.
     let joins = end.last() == base || end.last().reached(&next);
     Ok(if joins && markers(directory)?.is_empty() {
         Continuity::Continues(end)
     } else {
         Continuity::Broken {
-            // A replay may begin before the last segment. A new segment there would not count as the history's end.
+            // The Raft log may replay from before the last segment. The new segment must not start earlier, or it would not sort last.
             base: std::cmp::max_by(end.start().base, base, Position::age),
             clock_ms: end.clock_ms(),
         }
@@ -232,7 +231,7 @@ pub(super) fn continuity(
 
 /// Durably marks the history that begins at `base` as lacking its image. Removes the markers of earlier attempts, whose histories
 /// have ended.
-fn mark(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> {
+fn create_marker(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> {
     directory
         .create_dir_all()
         .map_err(|error| failed("create", directory, error))?;
@@ -240,7 +239,7 @@ fn mark(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> 
     let made = marker.create().and_then(|file| file.sync_all());
     made.map_err(|error| failed("create", &marker, error))?;
     for old in markers(directory)?.iter().filter(|old| **old != marker) {
-        unmark(old)?;
+        remove_marker(old)?;
     }
     directory
         .sync()
@@ -249,8 +248,8 @@ fn mark(directory: &DiskPath, base: Position) -> Result<DiskPath, ArchiveError> 
 }
 
 /// Removes a marker, if it is still there. After a gap two images may be written at once: then both the earlier image and
-/// the later [`mark`] remove the older marker.
-fn unmark(marker: &DiskPath) -> Result<(), ArchiveError> {
+/// the later [`create_marker`] remove the older marker.
+fn remove_marker(marker: &DiskPath) -> Result<(), ArchiveError> {
     remove_if_present(marker).map_err(|error| failed("remove", marker, error))
 }
 
@@ -271,7 +270,7 @@ mod tests {
     use super::*;
     use crate::test_voter::{INSERT, TABLE, Voter};
 
-    /// Otherwise each finished image would start another one, for as long as the database is written to.
+    /// Regression guard: each finished image must not trigger another image while the database is being written.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_image_that_ends_leaves_a_later_beginning_alone() {
         let home = TempDir::new().unwrap();
@@ -280,7 +279,7 @@ mod tests {
         let (archive, id) = (&voter.archive, orders.id());
         let begin_after = async |sql| {
             let base = voter.write(&orders, sql).await;
-            let marker = mark(&archive.directory(id), base).unwrap();
+            let marker = create_marker(&archive.directory(id), base).unwrap();
             let pinned = orders.database().snapshot().unwrap();
             archive.image_job(orders.clone(), pinned, marker, None)
         };

@@ -1,7 +1,7 @@
-//! Finds the transactions that follow a state, and passes them from one voter to another.
+//! Reads the archived transactions that follow a state, locally or from another voter.
 //!
-//! Blocks are sent as they are stored, with their CRCs. A *piece* has whole blocks, or a part of one large block. If two voters send
-//! parts of different blocks, the CRC fails, and the caller tries again.
+//! Blocks are transferred in their stored form, in chunks (*pieces*) of either whole blocks or part of one large block. If a download
+//! mixes pieces of different blocks from two voters, the block's CRC fails and the caller retries.
 
 use std::io::Write;
 
@@ -56,7 +56,8 @@ impl Archive {
         let header = piece
             .first_chunk()
             .and_then(|it| BlockHeader::decode(it).ok());
-        let first_bytes = HEADER_BYTES as u64 + u64::from(header.ok_or_else(broken)?.packed);
+        let first_bytes =
+            HEADER_BYTES as u64 + u64::from(header.ok_or_else(corrupt_download_error)?.packed);
         let (root, path) = (self.root.clone(), self.scratch(database));
         let name = path.clone();
         let created = self.on_thread(move || {
@@ -81,11 +82,11 @@ impl Archive {
             }
             piece = fetch(length).await.map_err(HistoryError::Remote)?;
         }
-        Err(broken())
+        Err(corrupt_download_error())
     }
 }
 
-fn broken() -> HistoryError {
+fn corrupt_download_error() -> HistoryError {
     let text = "transactions arrived damaged from another voter's history: try again";
     HistoryError::Remote(Failure::unavailable(text))
 }

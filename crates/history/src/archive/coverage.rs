@@ -1,9 +1,10 @@
-//! Records since when the history has missed no committed transaction. That distinguishes an idle database from one whose
-//! past was not recorded.
+//! Tracks the *coverage*: the period in which every committed transaction was archived. Within that period, a database without
+//! archived transactions is known to have been idle.
 //!
-//! The file `reach` is little-endian. It has the magic, that time, the index of the last covered log entry plus one, whether
-//! every database is covered, and the CRC-32 of all that. The archive replaces it before the log is purged. So if the
-//! voter's manifest has a later index, the log was purged while no history was recorded.
+//! The coverage is saved to the file `reach` before each purge of the Raft log. If the Raft log was purged beyond the saved index,
+//! archiving was off at the time, and the coverage starts over.
+//!
+//! The file is little-endian: magic, start time, last covered Raft index plus one, whether all databases are covered, CRC-32.
 
 use std::io;
 
@@ -13,7 +14,7 @@ use tidemark_host::{DiskPath, if_exists};
 pub(super) const FILE: &str = "reach";
 const MAGIC: &[u8; 8] = b"TMRCH\0\0\x01";
 
-/// The part of the log that the history has without a gap.
+/// The part of the Raft log that was archived without a gap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Coverage {
     /// The time at which the coverage begins, in milliseconds since 1970.
@@ -32,7 +33,7 @@ pub fn history_is_whole(directory: &DiskPath) -> io::Result<bool> {
 }
 
 impl Coverage {
-    /// Loads the stored coverage if it reaches `index`, the entry after which the log begins. Otherwise starts a new coverage at `now_ms`.
+    /// Loads the stored coverage if it reaches `index`, the last purged Raft log entry. Otherwise starts a new one at `now_ms`.
     pub(super) fn open(directory: &DiskPath, index: Option<u64>, now_ms: u64) -> io::Result<Self> {
         let found = if_exists(directory.join(FILE).read())?.and_then(|bytes| Self::decode(&bytes));
         if let Some(found) = found.filter(|found| found.index >= index) {
@@ -41,7 +42,7 @@ impl Coverage {
         let new = Self {
             since_ms: now_ms,
             index,
-            // The log has everything from the beginning.
+            // If the Raft log was never purged, replaying it archives every database.
             is_whole: index.is_none(),
         };
         if let Err(error) = new.save(directory) {
@@ -93,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// A history that was disabled while the log was purged must not count as complete.
+    /// A history that was disabled while the Raft log was purged must not count as complete.
     #[test]
     fn coverage_is_kept_unless_the_log_was_cut_behind_it() {
         let directory = TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! The history leaves space on its disk, because the log and the databases need it more.
+//! Free space checks that keep the history from filling the disk that the Raft log and the databases need.
 
 use std::io;
 
@@ -9,15 +9,15 @@ use tidemark_host::Space;
 use super::files::failed;
 
 /// The action that error messages name.
-const DOING: &str = "write the history in";
-/// The history leaves `FREE_BYTES_MIN` free, or one `FREE_PART_MIN`th of the disk if that is less.
+const ERROR_ACTION: &str = "write the history in";
+/// The history leaves `FREE_BYTES_MIN` free, or one `FREE_DIVISOR`th of the disk if that is less.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const FREE_PART_MIN: u64 = 20;
+const FREE_DIVISOR: u64 = 20;
 
 /// The space on a disk, in bytes.
 struct FreeSpace {
     free: u64,
-    /// The history leaves this much to the log and the databases.
+    /// The space that must stay free for the Raft log and the databases.
     reserved: u64,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn check(folder: &DiskPath, bytes: u64) -> Result<(), ArchiveError> {
         "{free} bytes are free, and {wanted} must be: {bytes} for this, the rest for the log and the databases"
     );
     let full = io::Error::new(io::ErrorKind::StorageFull, text);
-    Err(failed(DOING, folder, full))
+    Err(failed(ERROR_ACTION, folder, full))
 }
 
 /// Like [`check`], but also fails if old history would have to be removed afterwards to make space.
@@ -49,9 +49,9 @@ pub(crate) fn is_nearly_full(folder: &DiskPath) -> Result<bool, ArchiveError> {
 fn measure(folder: &DiskPath) -> Result<FreeSpace, ArchiveError> {
     let Space { free, all, .. } = folder
         .space()
-        .map_err(|error| failed(DOING, folder, error))?;
+        .map_err(|error| failed(ERROR_ACTION, folder, error))?;
     Ok(FreeSpace {
         free,
-        reserved: FREE_BYTES_MIN.min(all / FREE_PART_MIN),
+        reserved: FREE_BYTES_MIN.min(all / FREE_DIVISOR),
     })
 }

@@ -1,7 +1,7 @@
 //! Keeps the file `ends`, which has the last position of each history ([`Ends`]).
 //!
-//! Changes are appended. The file is rewritten when they take more space than the list itself, so its cost does not depend on the
-//! number of idle databases. It may lag behind the histories, and never names a position that they did not have.
+//! Updates are appended, so idle databases cost no I/O. The file is compacted when the updates outgrow the full list. It may lag
+//! behind the histories, but is never ahead of them.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};

@@ -1,6 +1,6 @@
-//! Removes the histories of erased databases at once, and notifies the uploader.
+//! Erasure: deletes a database's history without waiting for it to expire, and notifies the backup uploader.
 //!
-//! A surviving branch gets an image of its own first, because its history may begin with a link to an erased one.
+//! The history of a surviving branch may start with a link into the erased history. Such a link is first replaced with a full image.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::{Archive, HistoryError};
 use crate::Databases;
 
 /// This file holds the number of the newest erasure that is complete in the backup.
-const BACKUP_FILE: &str = "copy-erased";
+const BACKUP_ERASURE_FILE: &str = "copy-erased";
 
 /// The erased databases whose local histories are gone.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +27,8 @@ pub(crate) struct ErasedSet {
 }
 
 impl Archive {
-    /// Removes the histories of `erased`, which are all erased databases up to erasure `number`. The log must no longer have their
-    /// transactions. After a failure, call it again.
+    /// Removes the histories of `erased`, the databases of all erasures up to `number`. Their transactions must already be purged
+    /// from the Raft log. Safe to retry.
     pub fn erase<'a>(
         &'a self,
         databases: &'a dyn Databases,
@@ -47,7 +47,9 @@ impl Archive {
             }
             // A link may lead through several erased histories, so replace all links by images before removing any history.
             for database in &found {
-                if databases.has(*database) || !self.pins.awaited(*database, databases).is_empty() {
+                if databases.has(*database)
+                    || !self.pins.pending_origins(*database, databases).is_empty()
+                {
                     return Err(HistoryError::Busy);
                 }
                 for link in self.pins.links_to(*database) {
@@ -69,10 +71,10 @@ impl Archive {
     async fn remove_history(&self, database: LocalId) -> Result<(), HistoryError> {
         let closed = self.on_writer(move |writer| writer.close(database));
         closed.await.map_err(|_| HistoryError::Stopped)?;
-        self.image_written(database).await;
+        self.wait_for_image(database).await;
         let (directory, scratch) = (self.directory(database), self.scratch(database));
         let exclusive = Arc::clone(&self.reading).write_owned().await;
-        self.note_removal();
+        self.count_removal();
         let removed = self.on_thread(move || {
             // `scratch` is declared before the lock guard, so its folder is deleted after the unlock, or else at the next start.
             let scratch = TempDir::at(scratch);
@@ -81,7 +83,7 @@ impl Archive {
             renamed.map_err(|error| failed("remove", &directory, error))
         });
         removed.await??;
-        let noted = self.on_writer(move |writer| writer.note_expired(database));
+        let noted = self.on_writer(move |writer| writer.remove_end_position(database));
         noted.await.map_err(|_| HistoryError::Stopped)?;
         tracing::info!(%database, "the history of an erased database was removed");
         self.drop_past_states(database).await
@@ -108,20 +110,20 @@ impl Archive {
 
     /// Returns the number of the newest erasure that is complete in the backup, or 0.
     pub async fn backup_erasure(&self) -> Result<u64, HistoryError> {
-        let path = self.root.join(BACKUP_FILE);
+        let path = self.root.join(BACKUP_ERASURE_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
         Ok(noted.await?.unwrap_or(0))
     }
 
     /// Makes the uploader redo all erasures in the backup, because the store has objects that the uploader missed.
     pub async fn erase_backup_again(&self) -> Result<(), HistoryError> {
-        self.note_backup_erasure(0).await?;
+        self.save_backup_erasure(0).await?;
         self.erased.lock().version += 1;
         Ok(())
     }
 
-    pub(crate) async fn note_backup_erasure(&self, number: u64) -> Result<(), HistoryError> {
-        let path = self.root.join(BACKUP_FILE);
+    pub(crate) async fn save_backup_erasure(&self, number: u64) -> Result<(), HistoryError> {
+        let path = self.root.join(BACKUP_ERASURE_FILE);
         let noted = self.on_thread(move || {
             let written = path.replace(format!("{number}\n").as_bytes());
             written.map_err(|error| failed("write", &path, error))
@@ -135,7 +137,9 @@ impl Archive {
     }
 
     /// Returns the reason why the uploader cannot remove objects, if one is known.
-    pub fn backup_obstacle(&self) -> BoxFuture<'_, Result<Option<&'static str>, HistoryError>> {
+    pub fn backup_erasure_blocker(
+        &self,
+    ) -> BoxFuture<'_, Result<Option<&'static str>, HistoryError>> {
         Box::pin(async move {
             let status = self.upload_status();
             Ok(if status.stopped.get() != 0 {

@@ -1,4 +1,4 @@
-//! Why a state cannot be recorded or rebuilt.
+//! The error type for recording and rebuilding past states.
 
 use tidemark_archive::ArchiveError;
 use tidemark_engine::{EngineError, OpenError, RebuildError};

@@ -28,9 +28,8 @@ impl Archive {
         Ok(files.map_err(|_| HistoryError::Stopped)??)
     }
 
-    /// Syncs what was recorded, and returns the files that were synced since the last call. The first call returns none, so the
-    /// caller must list all files after it. Also returns the last positions of these files' histories, or of every history if `all`
-    /// is set.
+    /// Syncs the histories. Returns the files synced since the previous call, and the last position of each changed history (of every
+    /// history if `all` is set). Tracking starts at the first call, so the caller must then list the existing files itself.
     pub(crate) async fn take_synced_files(
         &self,
         all: bool,
@@ -40,7 +39,7 @@ impl Archive {
     }
 
     /// Counts a removal, so that a running restore test can detect that files or objects were removed under it.
-    pub(crate) fn note_removal(&self) {
+    pub(crate) fn count_removal(&self) {
         self.shared.removals.fetch_add(1, Ordering::AcqRel);
     }
 

@@ -1,7 +1,7 @@
-//! Gives idle databases a history too. If every node is lost, they can only be recovered from it.
+//! Starts the history of idle databases, so that they too can be recovered if every node is lost.
 //!
-//! A database that is older than the history, or was installed from a peer, gets an image without waiting for a transaction.
-//! The archive writes these images one after the other, some minutes after the start.
+//! A history normally starts at a database's next write. An idle database that predates the archive, or was installed from a peer,
+//! would never get one. So some minutes after startup, the archive writes a base image of each such database in turn.
 
 use std::sync::atomic::Ordering;
 
@@ -78,7 +78,7 @@ impl Archive {
             if !self.is_paused() {
                 self.ensure_recorded(databases, database, last).await?;
             }
-            self.image_written(database).await;
+            self.wait_for_image(database).await;
             self.sync_database(database).await;
             if !self.is_paused() && self.shared.recording.lock().contains(&database) {
                 return Ok(true);

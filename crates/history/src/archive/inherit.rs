@@ -1,11 +1,10 @@
-//! A recovered cell inherits the history of the cell that was lost.
+//! Copies the history of a lost cell (Raft group) into the cell that disaster recovery creates from it.
 //!
-//! [`inherit_history`] fills the folder `archive` of the new data directory. Each history gets all that the sources have of earlier
-//! epochs, and then an image of the restored state. That includes states after the restored one, which a restore to an earlier time
-//! abandons: they can be read and restored like any other.
+//! [`inherit_history`] merges the surviving histories into the folder `archive` of the new data directory, and adds an image of each
+//! restored database. If the cell is restored to an earlier time, the states after that time are copied too, and stay restorable.
 //!
-//! Everything is synced before that function returns, and so before the restore is marked as complete. The folder has no
-//! `owner` yet. A node that keeps its history elsewhere moves it there at its first start ([`move_inherited`]).
+//! All files are synced before the restore is marked as complete. A node that is configured with another archive folder moves the
+//! files there at its first startup ([`move_inherited`]).
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -34,7 +33,7 @@ pub struct RestoredCell<'a> {
     pub old_positions: &'a HashMap<LocalId, Position>,
     /// The position of an empty database in the new epoch.
     pub empty: Position,
-    /// The index after which the log of the new cell begins.
+    /// The index after which the Raft log of the new cell begins.
     pub index: u64,
 }
 
@@ -80,8 +79,8 @@ pub fn inherit_history(
     for database in all {
         let old_position = positions.get(&database).copied();
         if old_position.is_none() && catalogue.get(database).is_some() {
-            // Skip a branch that still waits for its first state. It will begin in the first epoch, so the positions of its abandoned
-            // states would collide with new ones.
+            // Skip a branch whose creation is unfinished. It will start again in the first epoch, so the positions in its old history
+            // would collide with new ones.
             continue;
         }
         let name = database.to_string();
@@ -197,7 +196,7 @@ fn begin_epoch(
     let database = header.database;
     let newest = History::open(directory)?.stretches().pop();
     let clock_ms = newest.map_or(now_ms, |newest| newest.last_ms.max(now_ms));
-    // A log or a replica may have had a later state than any history. Write an image of it too, so its bookmark stays valid.
+    // A state recovered from a Raft log or replica may be in no history. Also store it at its old position, for old bookmarks.
     let is_later = newest.is_none_or(|newest| !newest.last.reached(&old_position));
     let earlier =
         (is_later && old_position.checksum == header.position.checksum).then_some(old_position);

@@ -1,7 +1,8 @@
 //! Begins the history of a branch with a [`Link`] to its parent's, so that its content is not written twice.
 //!
-//! A link pins its origin, the parent's state. When the origin expires, retention replaces the link by an image, and only then
-//! removes the parent's files. A deleted branch gets no image: its link stays until its own history expires.
+//! A link keeps retention from deleting its *origin*, the parent's state at which the branch was created. When the origin expires,
+//! retention replaces the link by an image, and only then removes the parent's files. A deleted branch gets no image: its link stays
+//! until its own history expires.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,8 +63,8 @@ impl Archive {
         })
     }
 
-    /// Records a gap unless the history of a branch has begun. Call it when its first state is committed without pages.
-    pub async fn expect_begun(&self, branch: LocalId) {
+    /// Records a gap if the branch has no history yet. Call it when a branch's first transaction commits without page data.
+    pub async fn record_gap_if_no_history(&self, branch: LocalId) {
         let directory = self.directory(branch);
         let has_begun = self.on_thread(move || {
             History::open(&directory).is_ok_and(|own| !own.stretches().is_empty())
@@ -93,7 +94,7 @@ impl Archive {
         Ok(databases)
     }
 
-    /// Replaces a link by an image if only the link keeps its origin beyond `horizon_ms`.
+    /// Replaces a link with an image if the parent's state that it points to has expired as of `horizon_ms`.
     pub(super) async fn detach_if_expired(
         &self,
         link: Link,

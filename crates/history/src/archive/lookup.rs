@@ -32,8 +32,8 @@ pub enum StateAtTime {
 impl Archive {
     /// Returns the state that was the newest at `time_ms`, or the gap in which that time lies.
     ///
-    /// The caller reads [`Archive::since_ms`] first, and then the database's `present` position. A former UUID has none.
-    /// If `clock_steps` is given, the recorded times are checked against these corrections of the cell's time.
+    /// The caller reads [`Archive::since_ms`] first, and then the database's `present` position. `present` is `None` for an id that
+    /// is no longer in use. If `clock_steps` is given, the recorded times are checked against these known clock jumps.
     pub async fn position_at(
         &self,
         database: LocalId,
@@ -98,9 +98,9 @@ impl Archive {
         })
     }
 
-    /// Whether a database went through `state`. `None` means that the history does not show it. The caller sets the deadline.
+    /// Whether the database was ever at `state`, or `None` if the history cannot tell. The caller must apply a timeout.
     ///
-    /// With `end`, only the transactions that led to that position count: `end` is where a restore ended the epoch of `state`.
+    /// If a restore ended the epoch of `state`, pass that epoch's last position as `end`. `state` must then be an ancestor of `end`.
     pub fn went_through(
         &self,
         database: LocalId,

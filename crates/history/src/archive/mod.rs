@@ -1,21 +1,21 @@
 //! The archive records every committed transaction for a while, so that each past state can be rebuilt.
 //!
-//! Every voter records the committed log by itself, so the next leader has the same past. No read of the present state uses
-//! the archive.
+//! Each voter archives the Raft log independently, so the history survives a failover. Reads of current data never use the archive.
 //!
 //! 1. The state machine passes each transaction in log order ([`Archive::record`]), before it is applied. If the history
 //!    lacks the state before it, [`base_image`] writes an image of that state.
 //! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and records their last
 //!    positions in the [`ends_file`].
-//! 3. The files are synced before the log is purged ([`Archive::sync`]). After a crash, the log replays the rest.
+//! 3. The files are synced before the Raft log is purged ([`Archive::sync`]). After a crash, unsynced transactions are replayed from
+//!    the Raft log.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full. [`erasure`] removes whole histories at once.
 //! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
 //! 6. [`backfill`] gets from other members what this voter missed. A recovered cell begins with the history of the lost one
 //!    ([`inherit`]).
 //!
-//! Transactions wait for the writer only if its queue is full. The first one of a database waits for a snapshot, and for the image if
-//! the database is small. When the disk is full, or the files fail or hang, transactions are not recorded. That is a gap: the
-//! [`coverage`] begins again, and the next transaction of each database restarts its history with an image.
+//! Archiving delays a transaction only if the writer's queue is full, or if the transaction needs a base image. When the disk is
+//! full, or the files fail or hang, transactions are not recorded. That is a gap: the [`coverage`] begins again, and the next
+//! transaction of each database restarts its history with an image.
 
 mod backfill;
 mod backup_status;
@@ -75,7 +75,7 @@ pub use self::past_states::{PastPages, PastState, REMOTE_PAGES_MAX, RemoteState}
 pub use self::peer::Peer;
 pub use self::pins::RetentionPins;
 use self::restore_test::RestoreTestMetrics;
-pub use self::retention::history_is_of_deleted;
+pub use self::retention::is_history_marked_deleted;
 pub use self::routes::routes;
 use self::shared::Shared;
 pub(crate) use self::shared::SyncedFiles;
@@ -90,14 +90,14 @@ pub const PAGES: PageFormat = PageFormat {
 
 /// The name of the archive's folder in a data directory.
 pub const FOLDER: &str = tidemark_host::data_directory::ARCHIVE;
-/// This file names the incarnation that owns the folder.
+/// This file holds the incarnation (unique id) of the data directory that owns the archive folder.
 const OWNER: &str = tidemark_host::data_directory::OWNER;
 /// The extension of temporary files and folders. They are removed at startup.
 const SCRATCH: &str = "scratch";
 /// A transaction waits in memory at most this long until it is written.
-const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// How long applying the log may block on a full history queue.
-const DRAIN_WAIT: Duration = Duration::from_secs(5);
+const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long applying the Raft log may block on a full history queue.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a voter keeps its history, and for how long.
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens the archive, and creates its folder if need be. The log replays the entries after `index`.
+    /// Opens the archive, and creates its folder if need be. The caller replays the Raft log after `index`.
     pub fn open(
         config: &ArchiveConfig,
         index: Option<u64>,
@@ -151,7 +151,7 @@ impl Archive {
         let own = || config.directory.join(FOLDER);
         let root = config.folder.clone().unwrap_or_else(own);
         root.create_dir_all()?;
-        claim(&root, config.incarnation)?;
+        claim_folder(&root, config.incarnation)?;
         for path in root.list()? {
             if path
                 .extension()
@@ -209,8 +209,7 @@ impl Archive {
         }))
     }
 
-    /// Returns since when no transaction was missed, in milliseconds since 1970. While recording is paused, that is
-    /// `u64::MAX`.
+    /// Returns the Unix time in milliseconds since which every transaction was recorded, or `u64::MAX` while recording is paused.
     pub fn since_ms(&self) -> u64 {
         if self.is_paused() {
             return u64::MAX;
@@ -218,8 +217,8 @@ impl Archive {
         self.shared.coverage.lock().since_ms
     }
 
-    /// Call this when the voter finds that its start time `start_ms` was wrong. If the coverage began at or after `start_ms`, it is
-    /// reset to begin now.
+    /// Call this if the clock was wrong at startup, when it read `start_ms`. If the start of gap-free recording was timestamped since
+    /// then, it is reset to the current time.
     pub fn correct_coverage(&self, start_ms: u64) {
         let mut coverage = self.shared.coverage.lock();
         if coverage.since_ms >= start_ms {
@@ -227,7 +226,7 @@ impl Archive {
         }
     }
 
-    /// Whether no transaction is recorded, because the disk is full or has failed.
+    /// Whether recording is paused because the disk is full or has failed.
     pub fn is_paused(&self) -> bool {
         self.shared.paused.load(Ordering::Acquire)
     }
@@ -292,7 +291,7 @@ impl Archive {
             writer.write_all();
             shared.is_draining.store(false, Ordering::Release);
         });
-        let is_done = matches!(timeout(DRAIN_WAIT, written).await, Ok(Ok(())));
+        let is_done = matches!(timeout(DRAIN_TIMEOUT, written).await, Ok(Ok(())));
         if !is_done {
             tracing::warn!(
                 "the history's disk is too slow: transactions are not kept until it has caught up"
@@ -337,7 +336,7 @@ impl Archive {
         let written = self.on_writer(move |writer| writer.write(database));
         written.await.map_err(|_| HistoryError::Stopped)?;
         // Wait for an image that is being written, because every state may depend on it.
-        self.image_written(database).await;
+        self.wait_for_image(database).await;
         let directory = self.directory(database);
         let read = self.on_thread(move || {
             // The thread holds the lock, because it keeps running if the caller is cancelled.
@@ -354,7 +353,7 @@ impl Archive {
     }
 
     /// Resolves when no image of this database is being written.
-    async fn image_written(&self, database: LocalId) {
+    async fn wait_for_image(&self, database: LocalId) {
         loop {
             let mut written = pin!(self.shared.image_done.notified());
             written.as_mut().enable();
@@ -437,7 +436,7 @@ impl Archive {
         answer
     }
 
-    /// Writes waiting transactions, resumes after a pause, removes what is too old and tests the rest, until `stop`.
+    /// Runs the archive's background tasks until `stop`: flushing, resuming after a pause, retention and restore tests.
     #[inline(never)]
     pub fn run(
         self: Arc<Self>,
@@ -457,7 +456,7 @@ impl Archive {
     }
 
     async fn write_regularly(&self) {
-        let mut tick = interval(WRITE_EVERY);
+        let mut tick = interval(WRITE_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
@@ -470,7 +469,7 @@ impl Archive {
             if has_grown || self.shared.queued.used() > 0 {
                 let written = self.on_writer(|writer| {
                     writer.write_all();
-                    writer.note_ends();
+                    writer.save_end_positions();
                 });
                 // Ignore the error: it means that the writer panicked, which is already logged.
                 let _ = written.await;
@@ -506,7 +505,7 @@ impl Archive {
 }
 
 /// Claims the folder for this incarnation. Two nodes that wrote to it would destroy each other's history.
-fn claim(root: &DiskPath, own: Incarnation) -> io::Result<()> {
+fn claim_folder(root: &DiskPath, own: Incarnation) -> io::Result<()> {
     let path = root.join(OWNER);
     let read = path.read();
     match read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {

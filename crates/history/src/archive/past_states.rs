@@ -1,6 +1,7 @@
-//! Builds past states: *near* ones from the live database and the [`pages`] that differ, others by a full rebuild.
+//! Builds and caches past states of databases, for reading.
 //!
-//! To run queries, an empty database is opened that serves the past state's pages. It stays in a cache while it is used.
+//! A state that differs little from the live database (a *near* state) reads only the differing [`pages`] from the history. Any other
+//! state is fully rebuilt. Queries run on an empty database whose page reads are redirected to the past state.
 
 mod pages;
 mod remote;
@@ -26,11 +27,10 @@ use self::pages::{Content, Fetcher, snapshot_of};
 pub use self::remote::{REMOTE_PAGES_MAX, RemoteState};
 use super::{Archive, HistoryError, PAGES, disk_space};
 
-/// The cache holds at most this many states. Evicted ones live on while they are read. Each may take the space of a whole
-/// database.
+/// The cache's capacity in states. Each may be as large as its database. An evicted state is freed after its last reader.
 const CACHED_MAX: usize = 4;
 /// A state stays in the cache this long after its last use.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A past state, open for reading. It may hold a snapshot of the live database, so drop it soon.
 #[derive(Debug)]
@@ -107,16 +107,16 @@ impl Archive {
         Box::pin(async move {
             let wanted = StateRequest::new(database, position, present);
             let permit = self.fetch_permit(database).await;
-            match self.near_pages(wanted, permit).await {
+            match self.build_from_live(wanted, permit).await {
                 Some(pages) => Ok(pages),
                 None => Ok(self.build_state(database, position).await?.into()),
             }
         })
     }
 
-    /// Makes released pages readable again, and fetches those that `present` has overwritten meanwhile. Returns false if
-    /// they are too many, or not in the history.
-    pub async fn resume_pages(&self, pages: &mut PastPages, present: &Arc<Database>) -> bool {
+    /// Reattaches `pages` to a new snapshot of the live database `present`. Pages overwritten since the previous snapshot are read
+    /// from the history. Returns false if there are too many of them, or the history lacks them.
+    pub async fn reattach_pages(&self, pages: &mut PastPages, present: &Arc<Database>) -> bool {
         let wanted = StateRequest::new(present.id(), pages.position(), Some(Arc::clone(present)));
         let resumed = self.attach(&pages.content, &wanted).await;
         resumed.map(|resumed| *pages = resumed).is_some()
@@ -147,7 +147,7 @@ impl Archive {
                 let (archive, wanted, options) =
                     (Arc::clone(self), wanted.clone(), options.clone());
                 let near = tokio::spawn(async move {
-                    let pages = archive.near_pages(wanted, permit).await?;
+                    let pages = archive.build_from_live(wanted, permit).await?;
                     Some(archive.open_past_state(database, pages, options).await)
                 });
                 if let Some(state) = near.await.map_err(|_| HistoryError::Stopped)? {
@@ -235,8 +235,8 @@ impl Archive {
         built.await
     }
 
-    /// Builds a state from the live database and old pages. `None` if too many differ or on an error, which a full rebuild reports.
-    async fn near_pages(&self, wanted: StateRequest, permit: Permit) -> Option<PastPages> {
+    /// Builds a past state from the live database plus the pages that differ. On `None`, the caller falls back to a full rebuild.
+    async fn build_from_live(&self, wanted: StateRequest, permit: Permit) -> Option<PastPages> {
         let (position, present) = (wanted.position, wanted.present);
         let of = Weak::clone(&present);
         // Take the snapshot before opening the history, so that the history includes the snapshot's state.
@@ -260,7 +260,7 @@ impl Archive {
 
     async fn fetch_permit(&self, database: LocalId) -> Permit {
         // Wait for an unfinished image before taking the permit, which other callers need.
-        self.image_written(database).await;
+        self.wait_for_image(database).await;
         let fetches = &self.environment.budget.history_fetches;
         fetches.reserve(1).await
     }
@@ -350,7 +350,8 @@ impl Archive {
         let dropped: Vec<_> = {
             let mut past_states = self.past_states.cached.lock();
             past_states.sort_by_key(|cached| std::cmp::Reverse(cached.used));
-            let fresh = past_states.partition_point(|cached| cached.used.elapsed() < UNUSED_MAX);
+            let fresh =
+                past_states.partition_point(|cached| cached.used.elapsed() < CACHE_IDLE_TIMEOUT);
             past_states.drain(fresh.min(CACHED_MAX)..).collect()
         };
         if !dropped.is_empty() {

@@ -1,4 +1,4 @@
-//! Asks another member for its history: the client of [`super::routes`].
+//! The HTTP client that downloads history from another voter. The server is [`super::routes`].
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::routes::{HISTORY_PATH, HistoryList, Listing};
 /// The timeout for listing a member's histories. It is short, because the other members are tried afterwards.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for all other requests to a member.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size limit of a response. The largest one lists the UUIDs of all databases.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
@@ -63,7 +63,7 @@ impl Peer {
 
     pub(super) async fn listing(&self, database: LocalId) -> Result<Listing, PeerError> {
         let request = self.get(&format!("/{database}"));
-        Ok(request.call(ANSWER_WAIT, ANSWER_BYTES_MAX).await?)
+        Ok(request.call(RESPONSE_TIMEOUT, ANSWER_BYTES_MAX).await?)
     }
 
     /// Downloads some bytes of a file, from an offset on.
@@ -74,7 +74,7 @@ impl Peer {
         from: u64,
     ) -> Result<Bytes, PeerError> {
         let request = self.get(&format!("/{database}/{file}/{from}"));
-        let piece = request.bytes(ANSWER_WAIT, ANSWER_BYTES_MAX).await?;
+        let piece = request.bytes(RESPONSE_TIMEOUT, ANSWER_BYTES_MAX).await?;
         if piece.is_empty() {
             return Err(PeerError(format!("its file {file} ends at byte {from}")));
         }

@@ -1,5 +1,7 @@
-//! Pins states against retention, whatever their age. A branch needs its origin (the parent's state) while it lacks its content, and
-//! while its history begins with a link.
+//! Keeps retention from deleting the past states that branches depend on.
+//!
+//! A branch depends on its *origin*, the parent's state at which it was created, until the branch has its own database file and its
+//! history no longer links to the parent's.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,11 +16,11 @@ use tokio::time::{Instant, timeout};
 use crate::Databases;
 
 /// A state stays pinned this long for a branch that the catalogue does not list yet.
-const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
+const TEMPORARY_PIN_TTL: Duration = Duration::from_secs(600);
 /// The limit on temporary pins for new branches. Beyond it, the oldest pin is dropped.
-const REQUESTS_MAX: usize = 65_536;
+const TEMPORARY_PINS_MAX: usize = 65_536;
 /// The longest wait for the catalogue after a start.
-const CATALOGUE_WAIT: Duration = Duration::from_secs(60);
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The states that retention must not remove.
 #[derive(Debug, Default)]
@@ -35,10 +37,10 @@ impl RetentionPins {
     /// Pins the origin of a branch that is about to be created.
     pub fn request(&self, origin: Origin) {
         let mut requested = self.requested();
-        if requested.len() == REQUESTS_MAX {
+        if requested.len() == TEMPORARY_PINS_MAX {
             requested.pop_front();
         }
-        requested.push_back((origin, Instant::now() + REQUEST_LIFETIME));
+        requested.push_back((origin, Instant::now() + TEMPORARY_PIN_TTL));
     }
 
     /// Sets the branches that the newest catalogue lists. Their origins stay pinned until they have their content.
@@ -49,7 +51,7 @@ impl RetentionPins {
     /// Waits for the catalogue to be read, and returns false on timeout. No history may be removed before it is read.
     pub(super) async fn wait_until_loaded(&self) -> bool {
         let mut listed = self.listed.subscribe();
-        let known = timeout(CATALOGUE_WAIT, listed.wait_for(Option::is_some));
+        let known = timeout(CATALOGUE_TIMEOUT, listed.wait_for(Option::is_some));
         known.await.is_ok()
     }
 
@@ -60,13 +62,17 @@ impl RetentionPins {
         let requested = requested.filter(|origin| origin.database == database);
         let linked = self.links_to(database).into_iter().map(|link| link.origin);
         let all = requested
-            .chain(self.awaited(database, databases))
+            .chain(self.pending_origins(database, databases))
             .chain(linked);
         all.map(|origin| origin.position).min_by(Position::age)
     }
 
     /// Returns the states of `database` that are needed by branches in the catalogue that have no content yet.
-    pub(super) fn awaited(&self, database: LocalId, databases: &dyn Databases) -> Vec<Origin> {
+    pub(super) fn pending_origins(
+        &self,
+        database: LocalId,
+        databases: &dyn Databases,
+    ) -> Vec<Origin> {
         let is_empty = |branch| {
             databases
                 .position(branch)
@@ -90,7 +96,7 @@ impl RetentionPins {
     }
 
     /// Drops all temporary pins. For tests.
-    pub fn clear_requests(&self) {
+    pub fn clear_temporary_pins(&self) {
         self.requested().clear();
     }
 

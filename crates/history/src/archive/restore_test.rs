@@ -1,15 +1,15 @@
 //! Regularly restores every history, and compares the result with the checksum of its position.
 //!
 //! 1. The newest state must match the live database, and is rebuilt from the files.
-//! 2. So is the rest of the retention window: from each image to the next one, and one random state in between.
+//! 2. The rest of the retention window is rebuilt too: from each image to the next one, and one random state in between.
 //! 3. The files that were there at the last test must still be there.
 //!
 //! The task tests one database at a time, first the one that has waited longest. A test reads what a restore reads, but writes no
 //! file. It takes a fraction of one CPU core, eight bytes of memory for each page, and no disk space. Between its short jobs it holds
 //! no lock.
 //!
-//! After a failed test the folder has a file `unproved`, and nothing of that history is removed until a test passes. If the newest
-//! state is lost, the history restarts with an image of the live database. The damaged part eventually expires.
+//! A failed test creates the marker file `unproved`, which suspends pruning of that history until a test passes. If the newest state
+//! is lost, the history restarts with an image of the live database. The damaged part eventually expires.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -33,9 +33,9 @@ use crate::Databases;
 /// This file marks a history that failed its restore test, and contains the reason.
 const FAILED_FILE: &str = "unproved";
 /// The delay before the first tests, which keeps their load away from startup.
-const FIRST_WAIT: Duration = Duration::from_secs(600);
+const STARTUP_DELAY: Duration = Duration::from_secs(600);
 /// The time between two tests of a history, in milliseconds.
-const EVERY_MS: u64 = 6 * 3600 * 1000;
+const TEST_INTERVAL_MS: u64 = 6 * 3600 * 1000;
 /// The time until the next test after one that failed or was inconclusive, in milliseconds.
 const RETRY_MS: u64 = 3600 * 1000;
 /// How often the task checks for tests that are due.
@@ -89,7 +89,7 @@ impl RestoreTestMetrics {
 
 /// The reason why a history failed its test.
 #[derive(Debug)]
-struct Finding {
+struct TestFailure {
     /// The state that cannot be rebuilt and a time at which it was current, if known.
     state: Option<(Position, u64)>,
     /// The newest state is lost.
@@ -97,7 +97,7 @@ struct Finding {
     error: ArchiveError,
 }
 
-impl Finding {
+impl TestFailure {
     fn of(target: &Target, is_newest: bool) -> impl FnOnce(ArchiveError) -> Self + use<> {
         let state = Some((target.position(), target.clock_ms()));
         move |error| Self {
@@ -111,7 +111,7 @@ impl Finding {
 /// A restore test of the archive did not pass.
 #[derive(Debug)]
 enum TestError {
-    Failed(Finding),
+    Failed(TestFailure),
     /// The history could not be examined.
     Inconclusive(HistoryError),
 }
@@ -122,8 +122,8 @@ impl From<HistoryError> for TestError {
     }
 }
 
-impl From<Finding> for TestError {
-    fn from(finding: Finding) -> Self {
+impl From<TestFailure> for TestError {
+    fn from(finding: TestFailure) -> Self {
         // Only a missing file or EIO indicates damage. Any other I/O error makes the test inconclusive.
         let broken = Some(rustix::io::Errno::IO.raw_os_error());
         if let ArchiveError::Io { source, .. } = &finding.error
@@ -149,7 +149,7 @@ impl Archive {
     pub(super) async fn test_regularly(&self, databases: &dyn Databases) {
         let mut schedules = HashMap::new();
         self.refresh_schedules(databases, &mut schedules).await;
-        sleep(FIRST_WAIT).await;
+        sleep(STARTUP_DELAY).await;
         loop {
             self.refresh_schedules(databases, &mut schedules).await;
             let now_ms = self.now_ms();
@@ -166,7 +166,7 @@ impl Archive {
                     *schedule = match passed {
                         Some(true) => Schedule {
                             passed_ms: now_ms,
-                            due_ms: now_ms + EVERY_MS,
+                            due_ms: now_ms + TEST_INTERVAL_MS,
                             failed: false,
                         },
                         passed => Schedule {
@@ -244,7 +244,9 @@ impl Archive {
         let noted = match self.check(databases, database).await {
             Ok(()) => {
                 self.tests.done.inc();
-                let noted = self.on_thread(move || note_result(&directory, None)).await;
+                let noted = self
+                    .on_thread(move || save_test_result(&directory, None))
+                    .await;
                 noted.map(|noted| noted.map(|()| true))
             }
             // Retention may have removed the files during the test.
@@ -258,7 +260,7 @@ impl Archive {
                 log_failure(database, &finding);
                 let why = finding.error.to_string();
                 let noted = self
-                    .on_thread(move || note_result(&directory, Some(&why)))
+                    .on_thread(move || save_test_result(&directory, Some(&why)))
                     .await;
                 if let Some((at, _)) = finding.state
                     && finding.is_newest
@@ -298,13 +300,13 @@ impl Archive {
         {
             let state = Some((present, self.now_ms()));
             let is_newest = true;
-            return Err(TestError::from(Finding {
+            return Err(TestError::from(TestFailure {
                 state,
                 is_newest,
                 error,
             }));
         }
-        let unknown = |error| Finding {
+        let unknown = |error| TestFailure {
             state: None,
             is_newest: false,
             error,
@@ -312,7 +314,7 @@ impl Archive {
         let targets = history.targets(horizon_ms);
         for (index, target) in targets.iter().enumerate() {
             let made = self.test_restore(Arc::clone(&history), target.clone());
-            made.await?.map_err(Finding::of(target, index == 0))?;
+            made.await?.map_err(TestFailure::of(target, index == 0))?;
         }
         let number = self.environment.random.bytes16();
         let number = number
@@ -320,14 +322,14 @@ impl Archive {
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let picked = Arc::clone(&history);
         let any = self
-            .on_thread_reading(move || picked.random_target(&targets, number))
+            .run_with_read_lock(move || picked.random_target(&targets, number))
             .await?;
         if let Some(target) = any.map_err(unknown)? {
             let made = self.test_restore(Arc::clone(&history), target.clone());
-            made.await?.map_err(Finding::of(&target, false))?;
+            made.await?.map_err(TestFailure::of(&target, false))?;
         }
         let shared = Arc::clone(&self.shared);
-        let noted = self.on_thread_reading(move || {
+        let noted = self.run_with_read_lock(move || {
             history.check_files(horizon_ms)?;
             if shared.removals.load(Ordering::Acquire) == removals {
                 history.mark_tested()?;
@@ -344,7 +346,7 @@ impl Archive {
         target: Target,
     ) -> Result<Result<(), ArchiveError>, HistoryError> {
         let mut test = match self
-            .on_thread_reading(|| RestoreTest::begin(history, target, PAGES))
+            .run_with_read_lock(|| RestoreTest::begin(history, target, PAGES))
             .await?
         {
             Ok(test) => test,
@@ -352,7 +354,7 @@ impl Archive {
         };
         loop {
             let begun = Instant::now();
-            let read = self.on_thread_reading(move || {
+            let read = self.run_with_read_lock(move || {
                 for _ in 0..STEPS_PER_JOB {
                     if !test.advance()? {
                         return Ok(None);
@@ -370,7 +372,7 @@ impl Archive {
     }
 
     /// Runs a blocking job under the read lock, so that retention removes no files meanwhile.
-    pub(super) async fn on_thread_reading<T: Send + 'static>(
+    pub(super) async fn run_with_read_lock<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, HistoryError> {
@@ -383,8 +385,8 @@ impl Archive {
     }
 }
 
-fn log_failure(database: LocalId, finding: &Finding) {
-    let Finding { state, error, .. } = finding;
+fn log_failure(database: LocalId, finding: &TestFailure) {
+    let TestFailure { state, error, .. } = finding;
     let moment = state.map(|(_, clock_ms)| timestamp(clock_ms));
     let expected = state.map(|(position, _)| tracing::field::display(position.checksum));
     let computed = if let ArchiveError::Checksum { computed, .. } = error {
@@ -404,7 +406,7 @@ pub(super) fn has_failed_test(directory: &DiskPath) -> io::Result<bool> {
 }
 
 /// Records the result of the last test.
-fn note_result(directory: &DiskPath, why_not: Option<&str>) -> io::Result<()> {
+fn save_test_result(directory: &DiskPath, why_not: Option<&str>) -> io::Result<()> {
     let path = directory.join(FAILED_FILE);
     match why_not {
         Some(why) => {

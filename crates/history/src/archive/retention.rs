@@ -1,9 +1,8 @@
-//! Removes history that is older than the retention period, at most an hour late. Ages are measured against `expiry_ms`, which a jump
-//! of the wall clock does not advance.
+//! Retention: a sweep, run at least hourly, deletes history that is older than the retention period. Deleted databases get the same
+//! period. Ages are measured with `expiry_ms`, a clock that ignores wall clock jumps.
 //!
-//! A sweep removes nothing of a history that failed its last test ([`super::restore_test`]), and no state that a branch
-//! needs ([`super::pins`]). Deleted databases keep their history as long as others. When the disk gets full, the sweep
-//! halves the period until there is space: the history may only take what the log and the databases do not need.
+//! A sweep skips histories that failed their last restore test ([`super::restore_test`]), and states that a branch needs
+//! ([`super::pins`]). If the disk is nearly full, it halves the period repeatedly to free space for the Raft log and the databases.
 
 use std::io;
 use std::sync::Arc;
@@ -22,18 +21,18 @@ use super::{Archive, HistoryError, PAGES, disk_space};
 use crate::Databases;
 
 /// This file marks the history of a deleted database, and holds the time at which the voter noticed the deletion.
-const DELETED: &str = "deleted";
+const DELETED_FILE: &str = "deleted";
 /// How often the task checks whether the disk is filling up.
 const CHECK_EVERY: Duration = Duration::from_secs(600);
 /// Expired history is removed at least on every sixth disk check, so once an hour.
 const CHECKS_PER_SWEEP_MAX: u64 = 6;
-/// A short retention period gets this many sweeps, at most one per disk check. Otherwise most of the history would be overdue.
+/// The target number of sweeps per retention period, so that a short period is not overrun by much.
 const SWEEPS_PER_PERIOD: u64 = 6;
 /// History is kept at least this long, however full the disk is.
 const RETENTION_MIN: Duration = Duration::from_secs(3600);
 
 impl Archive {
-    /// Removes what is too old, and records idle databases, for ever.
+    /// Loops forever: deletes expired history, and starts the histories of idle databases.
     pub(super) async fn maintain(&self, databases: &dyn Databases) {
         let mut tick = interval(CHECK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -151,7 +150,7 @@ impl Archive {
         if has_expired {
             // Ignore the error: it means that the writer panicked, which is already logged.
             let _ = self
-                .on_writer(move |writer| writer.note_expired(database))
+                .on_writer(move |writer| writer.remove_end_position(database))
                 .await;
         }
         if let Some(begins) = begins {
@@ -179,7 +178,7 @@ fn sweep_folder(
 ) -> Result<Option<Position>, HistoryError> {
     let io = |source| failed("look after", directory, source);
     if is_listed {
-        remove_if_present(&directory.join(DELETED)).map_err(io)?;
+        remove_if_present(&directory.join(DELETED_FILE)).map_err(io)?;
     } else if deleted_ms(directory, now_ms).map_err(io)? <= horizon_ms && pinned.is_none() {
         // Move the folder away atomically: a partly deleted one would look like a complete history that ends earlier.
         directory.rename_durably(scratch).map_err(io)?;
@@ -206,21 +205,21 @@ fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
 
 /// When the database of this history was found to be deleted, if it was.
 pub(super) fn read_deleted_ms(directory: &DiskPath) -> io::Result<Option<u64>> {
-    match directory.join(DELETED).read_to_string() {
+    match directory.join(DELETED_FILE).read_to_string() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // A crash may have left the file empty. It is then written again, so the history stays longer, but not for ever.
+        // Treat a file that a crash left empty as missing. The next sweep rewrites it, which only delays expiry.
         text => Ok(text?.trim().parse().ok()),
     }
 }
 
 /// Whether a voter has marked the history in this folder as that of a deleted database.
-pub fn history_is_of_deleted(directory: &DiskPath) -> bool {
-    directory.join(DELETED).exists()
+pub fn is_history_marked_deleted(directory: &DiskPath) -> bool {
+    directory.join(DELETED_FILE).exists()
 }
 
 pub(super) fn mark_deleted(directory: &DiskPath, deleted_ms: u64) -> io::Result<()> {
     directory
-        .join(DELETED)
+        .join(DELETED_FILE)
         .replace(deleted_ms.to_string().as_bytes())
 }
 
@@ -262,7 +261,7 @@ mod tests {
         let home = TempDir::new().unwrap();
         let directory = home.path().join("database");
         std::fs::create_dir(&directory).unwrap();
-        let names = [DELETED, "first.log", "second.log"];
+        let names = [DELETED_FILE, "first.log", "second.log"];
         for name in names {
             std::fs::write(directory.join(name), "").unwrap();
         }

@@ -94,12 +94,12 @@ async fn past_state_is_rebuilt_once_although_its_first_reader_gave_up() {
 #[test]
 fn folder_of_another_node_is_refused_and_left_alone() {
     let home = TempDir::new().unwrap();
-    super::claim(home.path(), Incarnation(1)).unwrap();
-    super::claim(home.path(), Incarnation(1)).unwrap();
-    let refused = super::claim(home.path(), Incarnation(2)).unwrap_err();
+    super::claim_folder(home.path(), Incarnation(1)).unwrap();
+    super::claim_folder(home.path(), Incarnation(1)).unwrap();
+    let refused = super::claim_folder(home.path(), Incarnation(2)).unwrap_err();
     assert!(
         refused.to_string().contains("a folder of its own"),
         "{refused}"
     );
-    super::claim(home.path(), Incarnation(1)).unwrap();
+    super::claim_folder(home.path(), Incarnation(1)).unwrap();
 }

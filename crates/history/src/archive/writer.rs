@@ -1,4 +1,4 @@
-//! Writes the recorded transactions of all databases. The writer tracks the end of each history that it wrote to, and holds no file open.
+//! Buffers committed transactions and appends them to each database's history. No file stays open between writes.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -17,11 +17,11 @@ use super::files::failed;
 use super::{EndsFile, Shared, SyncedFiles, disk_space};
 
 /// At most this many bytes are buffered for one database. They are compressed together.
-const DATABASE_BYTES_MAX: usize = 8 << 20;
+const BUFFER_BYTES_MAX: usize = 8 << 20;
 /// At most this many transactions are buffered for one database.
-const DATABASE_COUNT_MAX: usize = 16_384;
+const BUFFER_TRANSACTIONS_MAX: usize = 16_384;
 /// The limit on buffered bytes for all databases together. Half of the queue's size applies if that is less.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+const ALL_BUFFERS_BYTES_MAX: usize = 32 << 20;
 /// A new segment begins at this size, because retention removes whole segments.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// A new segment begins after a quarter of the retention period, clamped to these bounds.
@@ -96,28 +96,28 @@ impl Writer {
         let last = tail.waiting.last();
         let last = last.map_or(tail.end.last(), |last| last.header().next);
         if last.reached(&header.next) {
-            // Skip a transaction that the log replays and the history already has.
+            // Skip a transaction that the Raft log replays and the history already has.
             return;
         }
         if last != header.base {
             tracing::warn!(%database, %last, base = %header.base, "a gap in the history of a database");
             return self.skip(&transaction);
         }
-        // A transaction that was spilled to a file takes disk space while it waits, and fills a block by itself.
-        let is_large = transaction.encoded().len() >= DATABASE_BYTES_MAX;
+        // Write a large transaction at once: it fills a block by itself, and may occupy a spill file while it is buffered.
+        let is_large = transaction.encoded().len() >= BUFFER_BYTES_MAX;
         tail.waiting.push(transaction);
         self.waiting_bytes += memory.amount();
         tail.memory.merge(memory);
-        let is_full =
-            tail.memory.amount() >= DATABASE_BYTES_MAX || tail.waiting.len() >= DATABASE_COUNT_MAX;
+        let is_full = tail.memory.amount() >= BUFFER_BYTES_MAX
+            || tail.waiting.len() >= BUFFER_TRANSACTIONS_MAX;
         if is_large || is_full {
             self.write(database);
-        } else if self.waiting_bytes >= WAITING_BYTES_MAX.min(self.shared.queued.size() / 2) {
+        } else if self.waiting_bytes >= ALL_BUFFERS_BYTES_MAX.min(self.shared.queued.size() / 2) {
             self.write_all();
         }
     }
 
-    /// Drops a transaction. Those before it are written, and the next one restarts the history.
+    /// Omits a transaction from the history, leaving a gap. Earlier transactions are flushed; the next one restarts the history.
     pub(super) fn skip(&mut self, transaction: &Transaction) {
         self.interrupt(transaction.header().database);
     }
@@ -191,11 +191,11 @@ impl Writer {
         self.write_all();
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_or_interrupt(&unsynced);
-        self.note_ends();
+        self.save_end_positions();
     }
 
     /// Updates the file `ends` with the last position of each history that has grown.
-    pub(super) fn note_ends(&mut self) {
+    pub(super) fn save_end_positions(&mut self) {
         let grown = std::mem::take(&mut *self.shared.grown.lock());
         let known = &self.ends.ends().positions;
         let changes = grown.into_iter().filter_map(|database| {
@@ -211,9 +211,9 @@ impl Writer {
     }
 
     /// Records that retention has removed the whole history of a database.
-    pub(super) fn note_expired(&mut self, database: LocalId) {
+    pub(super) fn remove_end_position(&mut self, database: LocalId) {
         // Write pending changes first: the first update of the file `ends` after a start must cover all histories.
-        self.note_ends();
+        self.save_end_positions();
         self.update_ends([(database, (Epoch::FIRST, Seq::ZERO))].into());
     }
 
@@ -246,7 +246,7 @@ impl Writer {
         let fresh = self.shared.synced_files.get_or_init(Mutex::default);
         let files = std::mem::take(&mut *fresh.lock());
         // Another thread may have reported a file since the sync.
-        self.note_ends();
+        self.save_end_positions();
         let known = &self.ends.ends().positions;
         let end = |(database, _): &(LocalId, _)| Some((*database, *known.get(database)?));
         let ends = Ends {
@@ -277,7 +277,7 @@ impl Writer {
         }
     }
 
-    /// Makes all recorded transactions durable, and records that the history covers the log up to `index`.
+    /// Makes all recorded transactions durable, and records that the history covers the Raft log up to `index`.
     pub(super) fn sync(&mut self, index: Option<u64>) {
         self.write_and_sync();
         if let Err(error) = self.ends.sync() {

@@ -1,9 +1,10 @@
-//! A batch holds small ranges of many files in one object, so the cost of a store does not depend on the number of
-//! databases.
+//! A batch packs small byte ranges of many history files into one backup object, so that the number of uploads does not grow with the
+//! number of databases.
 //!
-//! It is little-endian: magic `TMHC`, version `u16`, flags `u16` (0); then for each range the length of the file's name
-//! `u16`, the name below the folder of the history, where the range begins `u64`, its length `u32`, and the bytes; then the
-//! CRC-32 of all that.
+//! The layout is little-endian:
+//! - header: magic `TMHC`, version `u16`, flags `u16` (0);
+//! - for each range: path length `u16`, path relative to the archive folder, offset `u64`, length `u32`, data;
+//! - the CRC-32 of all preceding bytes.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -1,7 +1,8 @@
-//! Makes the client of an S3 bucket from the `AWS_…` variables.
+//! Builds an S3 client from the `AWS_…` environment variables.
 //!
-//! A jurisdiction's variables end with its name, such as `AWS_REGION_EU`. Each replaces the general setting under all names of
-//! that setting: `AWS_ENDPOINT_URL_EU` also replaces `AWS_ENDPOINT_URL_S3`. An empty value means that the setting is not set.
+//! A jurisdiction (a data residency area) can have its own bucket, configured by variables with a suffix, such as `AWS_REGION_EU`.
+//! These override the general variable and its aliases: `AWS_ENDPOINT_URL_EU` also overrides `AWS_ENDPOINT_URL_S3`. An empty value
+//! unsets the setting.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -13,11 +14,11 @@ use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 use tidemark_protocol::with_causes;
 
-use super::OBJECT_WAIT;
-use super::http_client::Authorities;
+use super::REQUEST_TIMEOUT;
+use super::http_client::CaFiles;
 
-/// The client retries by itself at most this long. Its callers retry too, and log that they do.
-const RETRY_WAIT: Duration = Duration::from_secs(5);
+/// The time limit for the S3 client's internal retries. It is short because callers have their own, logged retries.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The variable that names a file of CA certificates. `object_store` does not support it.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 /// Pairs of keys that `object_store` treats as distinct, though they configure the same thing.
@@ -54,7 +55,7 @@ impl Bucket {
         jurisdiction: Option<&str>,
         tls_ca: Option<&Path>,
     ) -> Result<Self, String> {
-        let own = jurisdiction.map(|name| own_variables(variables, name));
+        let own = jurisdiction.map(|name| jurisdiction_variables(variables, name));
         let own = own.unwrap_or_default();
         let settings = settings(variables, &own);
         // Require keys: without them `object_store` queries the cloud metadata address, which is untrusted outside that cloud.
@@ -67,7 +68,7 @@ impl Bucket {
         let endpoint = endpoint(&settings)?;
 
         tidemark_net::install_crypto_provider();
-        let mut authorities = Authorities::default();
+        let mut authorities = CaFiles::default();
         if let Some(path) = tls_ca {
             authorities.add("--tls-ca", path.to_owned())?;
         }
@@ -78,7 +79,7 @@ impl Bucket {
 
         // These are defaults, which the variables override. The scheme of the endpoint says whether it has TLS.
         let options = ClientOptions::new()
-            .with_timeout(OBJECT_WAIT)
+            .with_timeout(REQUEST_TIMEOUT)
             .with_allow_http(true);
         let mut builder = AmazonS3Builder::new().with_client_options(options);
         for (key, value) in settings {
@@ -89,7 +90,7 @@ impl Bucket {
             .with_http_connector(authorities)
             .with_retry(RetryConfig {
                 max_retries: 3,
-                retry_timeout: RETRY_WAIT,
+                retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             });
         let build = |builder: AmazonS3Builder| {
@@ -105,7 +106,7 @@ impl Bucket {
 }
 
 /// Returns the variables with a jurisdiction's suffix, such as `_EU`, with the suffix removed.
-fn own_variables(all: &Variables, jurisdiction: &str) -> Variables {
+fn jurisdiction_variables(all: &Variables, jurisdiction: &str) -> Variables {
     let end = format!("_{}", jurisdiction.to_ascii_uppercase().replace('-', "_"));
     let own = all.iter().filter_map(|(name, value)| {
         let name = name.strip_suffix(&end)?;
@@ -188,7 +189,7 @@ mod tests {
             let all = variables.split(' ').filter_map(|pair| pair.split_once('='));
             let all = all.map(|(name, value)| (format!("AWS_{name}"), value.to_owned()));
             let all: Variables = all.collect();
-            let found = settings(&all, &own_variables(&all, "eu")).into_iter();
+            let found = settings(&all, &jurisdiction_variables(&all, "eu")).into_iter();
             let found = found.map(|(key, value)| format!("{}={value}", key.as_ref()));
             assert_eq!(found.collect::<String>(), expected, "{variables}");
         }

@@ -1,17 +1,17 @@
-//! Keeps two cells from sharing a prefix. A recovery reads all backups below a prefix as those of one cell.
+//! Keeps two cells (Raft groups) from backing up to the same bucket prefix, because a recovery would mix up their backups.
 //!
-//! Each cell but the home cell writes its number into its stores before its first upload. Backups without a number belong to the home
-//! cell, so a cluster of one cell writes and reads nothing here.
+//! Before its first upload, a cell claims the prefix by writing its number there. The cluster's first cell (the home cell) writes no
+//! number: a prefix that has backups but no number belongs to it.
 
 use futures_util::{FutureExt, StreamExt};
 use object_store::ObjectStoreExt;
 use tidemark_protocol::placement::CellId;
 
-use super::object_names::{is_batch, is_complete_marker, is_ends, part_of};
+use super::object_names::{is_batch, is_complete_marker, is_ends, parse_part_name};
 use super::{BackupError, BackupStore};
 
 /// This object has the number of the cell, in decimal digits. It is never encrypted.
-const CELL: &str = "cell-number";
+const CELL_NUMBER_OBJECT: &str = "cell-number";
 
 impl BackupStore {
     /// Claims this store and those of jurisdictions for a cell. Fails if one of them is another cell's.
@@ -21,7 +21,10 @@ impl BackupStore {
             let mut owner = store.owner().await?;
             if owner.is_none() && cell != CellId::HOME {
                 match store
-                    .put(&store.root.clone().join(CELL), own.clone().into())
+                    .put(
+                        &store.root.clone().join(CELL_NUMBER_OBJECT),
+                        own.clone().into(),
+                    )
                     .await
                 {
                     Err(error) if error.already_exists() => owner = store.owner().await?,
@@ -29,24 +32,24 @@ impl BackupStore {
                 }
             }
             if let Some(cell) = owner.filter(|owner| *owner != own) {
-                return Err(store.taken_by(cell));
+                return Err(store.other_cell_error(cell));
             }
         }
         Ok(())
     }
 
     /// Fails if one of the stores has backups of the home cell. A new cell can call this before it has a number.
-    pub(super) async fn check_not_of_home(&self) -> Result<(), BackupError> {
+    pub(super) async fn check_no_home_backup(&self) -> Result<(), BackupError> {
         for store in self.all() {
             let home = CellId::HOME.to_string();
             if store.owner().await?.as_ref() == Some(&home) {
-                return Err(store.taken_by(home));
+                return Err(store.other_cell_error(home));
             }
         }
         Ok(())
     }
 
-    fn taken_by(&self, cell: String) -> BackupError {
+    fn other_cell_error(&self, cell: String) -> BackupError {
         let store = self.address.clone();
         BackupError::OtherCell { store, cell }
     }
@@ -54,17 +57,19 @@ impl BackupStore {
     async fn owner(&self) -> Result<Option<String>, BackupError> {
         // List backups before reading the cell number, because another voter may write the number and begin its backup meanwhile.
         let has_backup = self.has_backup().await?;
-        let path = self.root.clone().join(CELL);
+        let path = self.root.clone().join(CELL_NUMBER_OBJECT);
         let read = async {
             match self.client.get(&path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
                 found => found?.bytes().await.map(Some),
             }
         };
-        Ok(match self.with_timeout("read", CELL, read).await? {
-            Some(number) => Some(String::from_utf8_lossy(&number).into_owned()),
-            None => has_backup.then(|| CellId::HOME.to_string()),
-        })
+        Ok(
+            match self.with_timeout("read", CELL_NUMBER_OBJECT, read).await? {
+                Some(number) => Some(String::from_utf8_lossy(&number).into_owned()),
+                None => has_backup.then(|| CellId::HOME.to_string()),
+            },
+        )
     }
 
     /// Whether a backup exists directly under this store's prefix. Backups under a longer prefix do not count.
@@ -81,7 +86,7 @@ impl BackupStore {
                 .into_iter()
                 .flatten();
             let name = Vec::from_iter(parts.skip(1).map(|part| part.as_ref().to_owned())).join("/");
-            if part_of(&name).is_some()
+            if parse_part_name(&name).is_some()
                 || is_batch(&name)
                 || is_ends(&name)
                 || is_complete_marker(&name)
@@ -119,8 +124,8 @@ mod tests {
             back_up(&inner, 1).await.unwrap();
             back_up(&outer, 0).await.unwrap();
         }
-        inner.check_not_of_home().await.unwrap();
-        outer.check_not_of_home().await.unwrap_err();
+        inner.check_no_home_backup().await.unwrap();
+        outer.check_no_home_backup().await.unwrap_err();
         let mut with_eu = store("third");
         with_eu.jurisdictions.insert("eu".to_owned(), inner.clone());
         for (store, cell, owner) in [

@@ -1,6 +1,7 @@
 //! Downloads a backup into a folder of histories, which `tidemark recover` then reads.
 //!
-//! The objects' timestamps are ignored, because they change when a backup is moved. The caller compares backups by the positions in them.
+//! The objects' timestamps are ignored, because copying a bucket changes them. The newest backup is the one with the latest database
+//! positions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::iter::{once, repeat_with};
@@ -18,8 +19,8 @@ use tokio::time::sleep;
 
 use super::gaps::{BatchGap, Batches};
 use super::object_names::{
-    COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch, is_ends, is_image, missing,
-    name_prefix, part_of, split_jurisdiction,
+    COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of, is_batch, is_ends,
+    is_image, missing, name_prefix, parse_part_name, split_jurisdiction,
 };
 use super::{BackupError, BackupStore, batch, blocking, ends, io};
 use crate::archive::remove_if_present;
@@ -41,7 +42,7 @@ pub struct Download {
     folder: DiskPath,
     /// For each file, its byte ranges in the store, and those already written to the folder from batches.
     files: BTreeMap<String, Ranges>,
-    /// Jurisdictions whose databases are in stores that are not given.
+    /// The jurisdictions whose separate backup stores the operator did not specify.
     elsewhere: Vec<String>,
     batches: Batches,
     /// The names of the objects that list each history's last position.
@@ -113,7 +114,7 @@ struct BackupObjects {
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
     ends: Vec<String>,
-    /// The jurisdictions that have a store of their own. Those also in `found` have objects of this backup in the given stores.
+    /// The jurisdictions that have a separate store. `found` lists those whose objects appeared in the listing.
     elsewhere: BTreeSet<String>,
     found: BTreeSet<String>,
 }
@@ -123,10 +124,10 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
     let mut backups: BTreeMap<String, BackupObjects> = BTreeMap::new();
     for (name, _) in store.list().await? {
         let (jurisdiction, name) = split_jurisdiction(&name);
-        let is_inside = part_of(name).is_some()
+        let is_inside = parse_part_name(name).is_some()
             || is_batch(name)
             || is_ends(name)
-            || name.starts_with(ELSEWHERE);
+            || name.starts_with(SEPARATE_STORE_PREFIX);
         let (backup, name) = match name.split_once('/') {
             Some((backup, name)) if !is_inside => (backup, name),
             // The store's URL points at a single backup, so the object's name has no backup prefix.
@@ -135,7 +136,7 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
         let listed = backups.entry(backup.to_owned()).or_default();
         // The object's name relative to the backup, with its jurisdiction prefix.
         let full = format!("{}{name}", name_prefix(jurisdiction));
-        if let Some((file, range)) = part_of(name) {
+        if let Some((file, range)) = parse_part_name(name) {
             if database_of(file) == Some(LocalId::CATALOGUE) {
                 listed.epoch = listed.epoch.max(epoch_of(file));
             }
@@ -146,7 +147,7 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
         } else if is_ends(name) {
             listed.ends.push(full);
             continue;
-        } else if let Some(name) = name.strip_prefix(ELSEWHERE) {
+        } else if let Some(name) = name.strip_prefix(SEPARATE_STORE_PREFIX) {
             let (name, _key) = name.split_once('.').unwrap_or((name, ""));
             listed.elsewhere.insert(name.to_owned());
             continue;
@@ -160,8 +161,8 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
 }
 
 impl Download {
-    /// Opens every backup in a store. Each gets a folder below `folder`, with the content of its batches.
-    /// [`Download::database`] gets the rest. A backup is not read at all unless all of its keys are given.
+    /// Opens every backup in a store, and unpacks its batch objects into its own subfolder of `folder`. [`Download::database`]
+    /// downloads the other objects later. A backup is not read if one of its encryption keys is missing.
     pub async fn all(
         store: &BackupStore,
         folder: &DiskPath,
@@ -309,7 +310,7 @@ impl Download {
     pub async fn database(&self, database: LocalId) -> Result<Vec<String>, BackupError> {
         let mut lacking = Vec::new();
         for (file, ranges) in self.files_of(database) {
-            lacking.extend(self.file(file, ranges).await?);
+            lacking.extend(self.download_file(file, ranges).await?);
         }
         Ok(lacking)
     }
@@ -320,7 +321,7 @@ impl Download {
         let Some((file, ranges)) = files.rfind(|(file, _)| !is_image(file)) else {
             return Ok(None);
         };
-        self.file(file, ranges).await?;
+        self.download_file(file, ranges).await?;
         Ok(Some(self.folder.join(file)))
     }
 
@@ -334,7 +335,7 @@ impl Download {
     }
 
     /// Downloads one file. Returns a message for each missing part.
-    async fn file(&self, file: &str, ranges: &Ranges) -> Result<Vec<String>, BackupError> {
+    async fn download_file(&self, file: &str, ranges: &Ranges) -> Result<Vec<String>, BackupError> {
         let path = self.folder.join(file);
         let remote = ranges.remote.iter().map(|(range, _)| range);
         let all = remote.chain(&ranges.local);

@@ -1,8 +1,7 @@
-//! Encryption of a backup: a reader of the store learns which objects there are, their sizes and times, and nothing of their
-//! content.
+//! Encrypts the content of backup objects. Their names, sizes and timestamps stay visible.
 //!
-//! Little-endian: magic `TMHE`, version `u16`, flags `u16` (0), a salt of 32 random bytes, the content encrypted with
-//! AES-256-GCM, its tag of 16 bytes.
+//! An object's layout, little-endian: magic `TMHE`, version `u16`, flags `u16` (0), a salt of 32 random bytes, the content encrypted
+//! with AES-256-GCM, its tag of 16 bytes.
 //!
 //! - Each object has a key of its own, derived with HKDF-SHA-256 from the operator's key and the salt. That key encrypts once, so its
 //!   nonce is zero. A new salt is generated for each attempt to create an object.
@@ -28,9 +27,9 @@ const HEADER_BYTES: usize = 8 + SALT_BYTES;
 /// The length of a key.
 const KEY_BYTES: usize = 32;
 /// The HKDF context for the key of an object.
-const OBJECT: &[u8] = b"tidemark: object of a copy";
+const OBJECT_KEY_CONTEXT: &[u8] = b"tidemark: object of a copy";
 /// The HKDF context for the name of a key.
-const NAME: &[u8] = b"tidemark: name of a key";
+const KEY_NAME_CONTEXT: &[u8] = b"tidemark: name of a key";
 
 /// The keys of a backup. The first one encrypts, all of them decrypt.
 #[derive(Clone, Debug)]
@@ -81,7 +80,7 @@ impl EncryptionKeys {
         to.put_u16_le(0); // flags
         to.put_slice(&salt);
         to.put_slice(content);
-        let key = self.0[0].of_object(&salt);
+        let key = self.0[0].derive_object_key(&salt);
         let name = Aad::from(name);
         let encrypted = key.seal_in_place_separate_tag(zero_nonce(), name, &mut to[HEADER_BYTES..]);
         to.put_slice(encrypted.expect("objects have some MiB").as_ref());
@@ -106,9 +105,9 @@ impl EncryptionKeys {
                 &kind[..4]
             ));
         }
-        let opened = key
-            .of_object(salt)
-            .open_in_place(zero_nonce(), Aad::from(name), content);
+        let opened =
+            key.derive_object_key(salt)
+                .open_in_place(zero_nonce(), Aad::from(name), content);
         let length = opened.map(|content| content.len()).map_err(|_| {
             "it does not decrypt: it was changed, or was created under another name".to_owned()
         })?;
@@ -120,16 +119,16 @@ impl Key {
     fn new(secret: [u8; KEY_BYTES]) -> Self {
         let named = Salt::new(HKDF_SHA256, &[]).extract(&secret);
         let mut name = [0; 32];
-        let derived = named.expand(&[NAME], HKDF_SHA256);
+        let derived = named.expand(&[KEY_NAME_CONTEXT], HKDF_SHA256);
         let derived = derived.and_then(|derived| derived.fill(&mut name));
         derived.expect("as long as the hash");
         let name = name[..8].iter().map(|byte| format!("{byte:02x}")).collect();
         Self { name, secret }
     }
 
-    fn of_object(&self, salt: &[u8]) -> LessSafeKey {
+    fn derive_object_key(&self, salt: &[u8]) -> LessSafeKey {
         let derived = Salt::new(HKDF_SHA256, salt).extract(&self.secret);
-        let derived = derived.expand(&[OBJECT], &AES_256_GCM);
+        let derived = derived.expand(&[OBJECT_KEY_CONTEXT], &AES_256_GCM);
         LessSafeKey::new(derived.expect("as long as the hash").into())
     }
 }

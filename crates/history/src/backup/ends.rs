@@ -1,7 +1,7 @@
 //! The `ends` objects, which list the last position of each history in a backup ([`Ends`]).
 //!
-//! The uploader writes one after each round, for the databases that it uploaded, and one for all databases after each full pass. They
-//! are separate from the batches, so the loss of the last batch can be detected.
+//! They are stored apart from the data, so that a restore can detect that the newest data is missing. After each incremental upload,
+//! the uploader writes one for the changed databases. After a full upload pass, it writes one for all databases.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
@@ -11,11 +11,11 @@ use super::download::{CONCURRENCY, ObjectReader};
 use super::object_names::{ENDS, split_jurisdiction};
 
 /// The name suffix of an `ends` object that lists all databases.
-const ALL: &str = "-all";
+const FULL_LIST_SUFFIX: &str = "-all";
 
 /// Returns the name of an `ends` object. Within one run of the uploader, names sort by `number`.
 pub(super) fn name(run: &str, number: u64, ends: &Ends) -> String {
-    let all = if ends.is_whole { ALL } else { "" };
+    let all = if ends.is_whole { FULL_LIST_SUFFIX } else { "" };
     format!("{ENDS}{run}-{number:08x}{all}")
 }
 
@@ -28,7 +28,9 @@ pub(super) async fn read(
     // Use only the main store's lists, which cover all databases. A jurisdiction's lists are for reading its store alone.
     names.retain(|name| split_jurisdiction(name).0.is_none());
     names.sort_unstable();
-    let first = names.iter().rposition(|name| name.contains(ALL));
+    let first = names
+        .iter()
+        .rposition(|name| name.contains(FULL_LIST_SUFFIX));
     let get = |name: String| async move {
         match backup.get(&name).await {
             Err(BackupError::Damaged { reason, .. }) => Ok((name, Err(reason))),

@@ -1,8 +1,8 @@
-//! What can go wrong with a backup or its store.
+//! The error type for backups and their stores.
 
 use std::path::PathBuf;
 
-use super::OBJECT_WAIT;
+use super::REQUEST_TIMEOUT;
 use super::refusal::{Reason, Refusal};
 
 /// A backup cannot be written or read.
@@ -40,7 +40,7 @@ pub enum BackupError {
         because: object_store::Error,
     },
     /// The store did not answer in time.
-    #[error("the store did not {doing} '{name}' within {OBJECT_WAIT:?}")]
+    #[error("the store did not {doing} '{name}' within {REQUEST_TIMEOUT:?}")]
     Timeout {
         /// The action that timed out.
         doing: &'static str,

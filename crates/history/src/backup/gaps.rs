@@ -1,13 +1,12 @@
-//! Finds the batches of a backup that are damaged or missing, and what they may have held.
+//! Finds corrupt or missing batches in a backup. A batch is one object with recent writes of many databases.
 //!
-//! A batch has the newest bytes of any number of databases. If it held the last write of one, nothing else in the backup shows that
-//! this write is gone. So a lost batch puts every database in doubt, except in two cases:
+//! A lost batch may have held the last write of any database. So every database is suspect, unless:
 //!
-//! - a later batch has bytes of the database, so its files show what they lack;
-//! - a later run of the uploader has finished a pass, which uploads everything again. Each pass ends with a batch that has the
-//!   coverage file `reach`.
+//! - a later batch has data of that database, in which case a loss shows as a hole in its files; or
+//! - the uploader has since restarted and completed a full upload pass. Such a pass ends with a batch that contains the file `reach`.
 //!
-//! A run numbers its batches without gaps, and removes the oldest first. So only a batch between two others is known to be missing.
+//! Batches are numbered consecutively within one uploader *run* (from start to stop), and the oldest are deleted first. So a missing
+//! number proves a loss only if it lies between two existing batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! The HTTP client of a bucket. It is `object_store`'s own, with all its options, and adds two things:
+//! Wraps the HTTP client of `object_store` to add two things:
 //!
 //! - It trusts the CA certificates in the configured files as well as the system's, and reloads these files when they change.
-//! - It turns a permanent error response into a [`Refusal`]. The errors of `object_store` do not show the status.
+//! - It turns a permanent error response into a [`Refusal`]. This must happen here, because `object_store` hides the HTTP status.
 
 use std::path::PathBuf;
 
@@ -23,12 +23,12 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// PEM files of CA certificates, with their content at startup.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Authorities {
+pub(super) struct CaFiles {
     paths: Vec<PathBuf>,
     first: Content,
 }
 
-impl Authorities {
+impl CaFiles {
     /// Adds a file of CA certificates. `setting` is the name of its option, for the error message.
     #[allow(
         clippy::disallowed_methods,
@@ -44,7 +44,7 @@ impl Authorities {
     }
 }
 
-impl HttpConnector for Authorities {
+impl HttpConnector for CaFiles {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = client(options, &self.first)?;
         Ok(HttpClient::new(Https {
@@ -69,14 +69,14 @@ impl HttpService for Https {
         let reads_object = request.method() == Method::GET && request.uri().query().is_none();
         let may_miss = reads_object || request.method() == Method::DELETE;
         let answer = self.client().await.execute(request).await?;
-        if !Refusal::is_possible(answer.status()) {
+        if !Refusal::may_be_permanent(answer.status()) {
             return Ok(answer);
         }
         let (head, body) = answer.into_parts();
         let body = Limited::new(body, ERROR_BYTES_MAX).collect().await;
         let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error));
         let body = body?.to_bytes();
-        match Refusal::of_answer(head.status, &String::from_utf8_lossy(&body), may_miss) {
+        match Refusal::from_response(head.status, &String::from_utf8_lossy(&body), may_miss) {
             // `object_store` does not retry an error of this kind.
             Some(refusal) => Err(HttpError::new(HttpErrorKind::Unknown, refusal)),
             None => Ok(HttpResponse::from_parts(head, body.into())),

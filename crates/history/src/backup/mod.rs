@@ -1,7 +1,7 @@
 //! The backup of the history, in an S3 bucket or in a folder that outlives the machine.
 //!
-//! The local folder stays the original. The archive writes and reads it as if there were no backup, and no request waits for
-//! the store. Files of a history only grow, so a backup consists of ranges of their bytes:
+//! The local archive folder is uploaded in the background, so no request waits for the store. History files are append-only, so the
+//! backup stores them as byte ranges:
 //!
 //! | object, in the folder of a backup | content |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `elsewhere/<jurisdiction>` | says that databases of this jurisdiction are in a store of its own |
 //!
 //! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store enforces that.
-//! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes its refusals from transient errors.
+//! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes permanent errors from transient ones.
 //! - `claim` keeps two cells from sharing a prefix.
 //! - `download` rebuilds the files, for `tidemark recover`. `gaps` finds the batches that are damaged or missing. `ends` reads each
 //!   history's expected last position.
@@ -52,14 +52,13 @@ pub use self::gaps::BatchGap;
 pub use self::store::BackupStore;
 use crate::{Archive, Databases};
 
-/// One request may take this long. For 8 MiB that is 140 KB a second.
-const OBJECT_WAIT: Duration = Duration::from_secs(60);
+/// The timeout of one store request. An 8 MiB object therefore needs a bandwidth of at least 140 KB/s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Decides whether a node may start with this store for its backup. The outer error is an I/O error of the local folder.
+/// Checks the backup store at startup. The inner error means that the node must not start; the outer one is a local I/O error.
 ///
-/// If the store rejects requests, the first start with it fails: the operator has just configured it, and can correct it. Later
-/// starts succeed and the uploader reports the error, or expired credentials would take down each voter that restarts, and eventually
-/// the cell. Only a missing encryption key always fails a start, as that is a mistake in the node's own files.
+/// If the store rejects requests, startup fails only if the store is newly configured. Otherwise the uploader reports the error, so
+/// that expired credentials cannot keep voters from restarting. A missing encryption key always fails the startup.
 #[inline(never)]
 pub fn admit<'a>(
     archive: &'a Archive,
@@ -72,7 +71,7 @@ pub fn admit<'a>(
             Err(error) if !has_run || matches!(error, BackupError::Key { .. }) => Err(error),
             Ok(()) | Err(_) => {
                 // A full disk must not fail the start either. The next start then uses the previously recorded stores.
-                if let Err(error) = archive.note_stores(&stores) {
+                if let Err(error) = archive.save_stores(&stores) {
                     tracing::warn!(%error, "cannot note where the history is copied to");
                 }
                 Ok(())
@@ -83,9 +82,10 @@ pub fn admit<'a>(
 
 /// Fails if a new cell's voter was given the home cell's store. An unreachable store passes: the uploader checks it again.
 #[inline(never)]
-pub fn admit_new_cell(store: &BackupStore) -> BoxFuture<'_, Result<(), BackupError>> {
+pub fn check_new_cell_store(store: &BackupStore) -> BoxFuture<'_, Result<(), BackupError>> {
     Box::pin(async move {
-        match tokio::time::timeout(store::ADMIT_WAIT, store.check_not_of_home()).await {
+        match tokio::time::timeout(store::STARTUP_CHECK_TIMEOUT, store.check_no_home_backup()).await
+        {
             Ok(Err(error @ BackupError::OtherCell { .. })) => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }

@@ -11,8 +11,8 @@ pub(super) const BATCHES: &str = "log/";
 /// The prefix of objects that list each history's last position.
 pub(super) const ENDS: &str = "ends/";
 /// The prefix of markers which say that a jurisdiction has a store of its own.
-pub(super) const ELSEWHERE: &str = "elsewhere/";
-/// This prefix and the name of a jurisdiction stand for that jurisdiction's store.
+pub(super) const SEPARATE_STORE_PREFIX: &str = "elsewhere/";
+/// An object name that starts with this prefix and a jurisdiction's name is routed to that jurisdiction's store.
 pub(super) const JURISDICTIONS: &str = "jurisdictions/";
 /// This object marks that the first upload of every database has finished.
 pub(super) const COMPLETE: &str = "complete";
@@ -55,7 +55,7 @@ pub(super) fn is_complete_marker(name: &str) -> bool {
 }
 
 /// Returns the file and the range that an object holds, or `None` for any other object.
-pub(super) fn part_of(name: &str) -> Option<(&str, Range<u64>)> {
+pub(super) fn parse_part_name(name: &str) -> Option<(&str, Range<u64>)> {
     let (_, name) = split_jurisdiction(name);
     let (file, range) = name.strip_prefix(FILES)?.rsplit_once('/')?;
     let (range, _key) = range.split_once('.').unwrap_or((range, ""));
@@ -70,7 +70,7 @@ pub(super) fn key_of(name: &str) -> Option<&str> {
     last.split_once('.').map(|(_, key)| key)
 }
 
-/// Returns the database that a file belongs to. `None` means that no history has such a file, and it must not be written.
+/// Returns the database that a file belongs to, or `None` if the path is not a valid name for a history file.
 pub(super) fn database_of(file: &str) -> Option<LocalId> {
     let (database, name) = file.split_once('/')?;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
@@ -84,8 +84,8 @@ pub(super) fn is_image(file: &str) -> bool {
     file.ends_with(".image") || file.ends_with(".origin")
 }
 
-/// Cuts ranges of a file into objects, in the order of their upload. An image is uploaded backwards, so one that has its
-/// first bytes is whole. A segment is uploaded forwards, because any prefix of it is a valid segment.
+/// Splits ranges of a file into objects, in upload order. An image is uploaded last part first, so the presence of its first part
+/// shows that the upload finished. A segment is uploaded in order, because any prefix of it is valid.
 pub(super) fn upload_order(
     file: &str,
     ranges: impl IntoIterator<Item = Range<u64>>,
@@ -131,7 +131,7 @@ pub(super) fn missing<'r>(
 
 /// Returns the uploader's run name `run`, with its timestamp raised if necessary to sort after the runs of the `stored` objects.
 /// Readers order runs by name, and the clock may have been set back.
-pub(super) fn run_after<'a>(run: &str, stored: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn next_run_name<'a>(run: &str, stored: impl Iterator<Item = &'a str>) -> String {
     let time_of = |name: &str| {
         let (time, _) = name.rsplit('/').next()?.split_once('-')?;
         u64::from_str_radix(time, 16).ok()
@@ -162,13 +162,13 @@ mod tests {
         assert_eq!(parts(3..10, 4).collect::<Vec<_>>(), [3..7, 7..10]);
         assert_eq!(parts(3..3, 4).count(), 0);
         let name = part_name("a/b.log", &(3..10));
-        assert_eq!(part_of(&name), Some(("a/b.log", 3..10)));
+        assert_eq!(parse_part_name(&name), Some(("a/b.log", 3..10)));
         assert_eq!(key_of(&name), None);
         let encrypted = format!("{name}.0f");
-        assert_eq!(part_of(&encrypted), Some(("a/b.log", 3..10)));
+        assert_eq!(parse_part_name(&encrypted), Some(("a/b.log", 3..10)));
         assert_eq!(key_of(&encrypted), Some("0f"));
         let european = format!("{}{name}", name_prefix(Some("eu")));
-        assert_eq!(part_of(&european), Some(("a/b.log", 3..10)));
+        assert_eq!(parse_part_name(&european), Some(("a/b.log", 3..10)));
         assert_eq!(split_jurisdiction(&european), (Some("eu"), &*name));
     }
 
@@ -187,8 +187,11 @@ mod tests {
     #[test]
     fn a_run_sorts_after_one_whose_clock_was_ahead() {
         let (run, earlier) = ("0000000000000020-aa", "log/0000000000000010-ff-00000003");
-        assert_eq!(run_after(run, [earlier].into_iter()), run);
+        assert_eq!(next_run_name(run, [earlier].into_iter()), run);
         let stored = [earlier, "ends/0000000000000090-ff-00000001-all"];
-        assert_eq!(run_after(run, stored.into_iter()), "0000000000000091-aa");
+        assert_eq!(
+            next_run_name(run, stored.into_iter()),
+            "0000000000000091-aa"
+        );
     }
 }

@@ -9,7 +9,7 @@ use reqwest::StatusCode;
 /// An error repeats at most this many characters of the store's own message.
 const MESSAGE_CHARS_MAX: usize = 200;
 
-const RIGHTS: &str = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the rights of that key: a voter needs \
+const PERMISSIONS_ADVICE: &str = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and the rights of that key: a voter needs \
     s3:ListBucket, s3:PutObject and s3:GetObject, and s3:DeleteObject to remove old objects";
 
 /// An error from the store that persists until the operator changes a setting or a permission.
@@ -34,12 +34,16 @@ pub(super) enum Reason {
 
 impl Refusal {
     /// Whether a response with this status may be a permanent error, depending on its body.
-    pub(super) fn is_possible(status: StatusCode) -> bool {
+    pub(super) fn may_be_permanent(status: StatusCode) -> bool {
         matches!(status.as_u16(), 301 | 400 | 401 | 403..=405 | 501)
     }
 
     /// Parses an S3 response as a permanent error, if it is one. `reads_object`: the request was for an object that may be missing.
-    pub(super) fn of_answer(status: StatusCode, body: &str, reads_object: bool) -> Option<Self> {
+    pub(super) fn from_response(
+        status: StatusCode,
+        body: &str,
+        reads_object: bool,
+    ) -> Option<Self> {
         let (code, message) = (element(body, "Code"), element(body, "Message"));
         let (reason, advice) = match (status.as_u16(), code) {
             (400, "RequestTimeout" | "IncompleteBody" | "BadDigest") => return None,
@@ -57,7 +61,7 @@ impl Refusal {
             }
             (_, "RequestTimeTooSkewed") => (Reason::Other, "Set the clock of this machine"),
             (_, "ExpiredToken" | "InvalidToken") => (Reason::Other, "Renew AWS_SESSION_TOKEN"),
-            (401 | 403, _) => (Reason::Other, RIGHTS),
+            (401 | 403, _) => (Reason::Other, PERMISSIONS_ADVICE),
             _ => (
                 Reason::Other,
                 "Check the name of the bucket, AWS_REGION and AWS_ENDPOINT_URL",
@@ -95,12 +99,12 @@ impl Refusal {
             return Some(other(format!("the store's certificate {cause}"), advice));
         }
         let of_folder = causes().find_map(|cause| cause.downcast_ref::<io::Error>())?;
-        is_not_writable(of_folder).then(|| other(of_folder.to_string(), WRITABLE))
+        is_not_writable(of_folder).then(|| other(of_folder.to_string(), NOT_WRITABLE_ADVICE))
     }
 }
 
 /// What to do about a folder that [`is_not_writable`].
-pub(super) const WRITABLE: &str =
+pub(super) const NOT_WRITABLE_ADVICE: &str =
     "Let the node's user write to the folder; under systemd, also list it in ReadWritePaths";
 
 pub(super) fn is_not_writable(error: &io::Error) -> bool {

@@ -9,8 +9,9 @@
 //! Every round tests the catalogue, then the databases that failed their last test, then those that have waited longest.
 //!
 //! Stores charge for downloads, so rounds spend an [`Allowance`] that grows with time. A database that costs more than the balance
-//! stays first in the queue until the balance covers it. A round also reads the batches since the uploader's last pass. If these
-//! would take over half of the allowance, the round waits: there are few of them after the next pass.
+//! stays first in the queue until the balance covers it. Each round must also download all batches (objects with recent writes) since
+//! the last daily full upload. If they cost over half the balance, the round is postponed, because the next full upload supersedes
+//! them.
 //!
 //! While a test fails, the uploader removes nothing from the backup ([`Archive::failed_backups`]).
 
@@ -29,49 +30,49 @@ use super::{BackupError, BackupStore, Download};
 use crate::archive::{Archive, HistoryError, disk_space};
 
 /// The delay before the first round of tests. Startup is busy, and the first upload pass may be large.
-const FIRST_WAIT: Duration = Duration::from_secs(3600);
+const STARTUP_DELAY: Duration = Duration::from_secs(3600);
 /// The time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(6 * 3600);
 /// The time until the next round after one that was aborted or postponed.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// A round is aborted after this time.
-const ROUND_MAX: Duration = Duration::from_secs(2 * 3600);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// A round tests at most this many databases.
 const DATABASES_MAX: usize = 64;
 /// The cap on the accumulated download allowance, unless one day's allowance is more. A larger history is not tested here.
-const SAVED_BYTES_MAX: u64 = 4 << 30;
+const ALLOWANCE_BYTES_MAX: u64 = 4 << 30;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A token bucket for the bytes that restore tests may download.
 #[derive(Debug)]
 pub(super) struct Allowance {
     daily_bytes: u64,
-    saved_bytes: u64,
-    counted: Instant,
+    balance_bytes: u64,
+    refilled_at: Instant,
 }
 
 impl Allowance {
-    pub(super) fn new(daily_bytes: u64, saved_bytes: u64) -> Self {
+    pub(super) fn new(daily_bytes: u64, balance_bytes: u64) -> Self {
         Self {
             daily_bytes,
-            saved_bytes,
-            counted: Instant::now(),
+            balance_bytes,
+            refilled_at: Instant::now(),
         }
     }
 
     fn bytes_max(&self) -> u64 {
-        SAVED_BYTES_MAX.max(self.daily_bytes)
+        ALLOWANCE_BYTES_MAX.max(self.daily_bytes)
     }
 
     /// Refills the allowance for the time since the last call, and returns the available bytes.
     fn available(&mut self) -> u64 {
-        let before = std::mem::replace(&mut self.counted, Instant::now());
-        let passed = self.counted - before;
+        let before = std::mem::replace(&mut self.refilled_at, Instant::now());
+        let passed = self.refilled_at - before;
         let earned = u128::from(self.daily_bytes) * passed.as_millis() / DAY.as_millis();
         let earned = u64::try_from(earned).unwrap_or(u64::MAX);
-        let saved = self.saved_bytes.saturating_add(earned);
-        self.saved_bytes = saved.min(self.bytes_max());
-        self.saved_bytes
+        let saved = self.balance_bytes.saturating_add(earned);
+        self.balance_bytes = saved.min(self.bytes_max());
+        self.balance_bytes
     }
 }
 
@@ -132,9 +133,9 @@ pub(super) async fn run(
         archive.backup_tests().begin(archive.now_ms());
         // The allowance starts at zero, so that restarts cause no extra downloads.
         let mut tester = RestoreTester::new(archive, store, Allowance::new(daily_bytes, 0));
-        sleep(FIRST_WAIT).await;
+        sleep(STARTUP_DELAY).await;
         loop {
-            let why = match timeout(ROUND_MAX, tester.round()).await {
+            let why = match timeout(ROUND_TIMEOUT, tester.run_round()).await {
                 Ok(Ok(true)) => {
                     sleep(ROUND_EVERY).await;
                     continue;
@@ -148,7 +149,7 @@ pub(super) async fn run(
                 }
                 Ok(Err(TaskError::History(HistoryError::Stopped))) => return,
                 Ok(Err(error)) => with_causes(&error),
-                Err(_) => format!("it took longer than {ROUND_MAX:?}"),
+                Err(_) => format!("it took longer than {ROUND_TIMEOUT:?}"),
             };
             tracing::warn!(error = why, "the backup cannot be proved now");
             sleep(RETRY_AFTER).await;
@@ -181,16 +182,16 @@ impl RestoreTester {
     }
 
     /// Tests some databases. Returns false if the allowance suffices for none.
-    pub(super) async fn round(&mut self) -> Result<bool, TaskError> {
+    pub(super) async fn run_round(&mut self) -> Result<bool, TaskError> {
         self.failures = self.archive.failed_backups().await?;
         let removals = self.archive.removals();
         let (chosen, cost) = self.choose().await?;
         if chosen.is_empty() {
             return Ok(false);
         }
-        self.archive.uploaded().await;
+        self.archive.wait_for_upload().await;
         // Charge first, because a round that is aborted has downloaded too.
-        self.allowance.saved_bytes -= cost;
+        self.allowance.balance_bytes -= cost;
         let files = chosen
             .iter()
             .flat_map(|(_, needed)| needed)
@@ -206,7 +207,7 @@ impl RestoreTester {
             Err(error @ BackupError::Empty { .. }) => {
                 // The failure of the whole backup is recorded under the catalogue.
                 let found = TestError::Failed(with_causes(&error));
-                self.note(LocalId::CATALOGUE, Err(found)).await?;
+                self.record_result(LocalId::CATALOGUE, Err(found)).await?;
                 return Ok(true);
             }
             fetched => fetched?,
@@ -218,7 +219,7 @@ impl RestoreTester {
             if checked.is_err() && self.archive.removals() != removals {
                 continue;
             }
-            self.note(database, checked).await?;
+            self.record_result(database, checked).await?;
         }
         self.archive.on_thread(move || drop(folder)).await?;
         Ok(true)
@@ -246,7 +247,7 @@ impl RestoreTester {
         let mut cost = batch_bytes;
         let mut chosen = Vec::new();
         for database in all.into_iter().take(DATABASES_MAX) {
-            let files = match self.needed(database).await {
+            let files = match self.list_needed_files(database).await {
                 Ok(files) => files,
                 Err(HistoryError::Stopped) => return Err(HistoryError::Stopped.into()),
                 Err(error) => {
@@ -280,7 +281,7 @@ impl RestoreTester {
         Ok((chosen, cost))
     }
 
-    async fn needed(&self, database: LocalId) -> Result<NeededFiles, HistoryError> {
+    async fn list_needed_files(&self, database: LocalId) -> Result<NeededFiles, HistoryError> {
         let origins = self
             .archive
             .read(database, |own| Link::origins(own.directory()))
@@ -310,7 +311,7 @@ impl RestoreTester {
         let files = needed.pop().map(|(_, own)| own).unwrap_or_default();
         let opened = self.archive.on_thread(move || {
             let history = History::open(&directory)?;
-            history.check_has(&files)?;
+            history.check_has_files(&files)?;
             Ok::<_, ArchiveError>(Arc::new(history))
         });
         let history = opened.await??;
@@ -322,7 +323,7 @@ impl RestoreTester {
         Ok(())
     }
 
-    async fn note(
+    async fn record_result(
         &mut self,
         database: LocalId,
         checked: Result<(), TestError>,
@@ -351,7 +352,7 @@ impl RestoreTester {
         }
         Ok(self
             .archive
-            .note_failed_backups(self.failures.clone())
+            .save_failed_backups(self.failures.clone())
             .await?)
     }
 }
@@ -366,6 +367,6 @@ mod tests {
         sleep(DAY / 4).await;
         assert_eq!(allowance.available(), 100 << 20);
         sleep(DAY * 30).await;
-        assert_eq!(allowance.available(), SAVED_BYTES_MAX);
+        assert_eq!(allowance.available(), ALLOWANCE_BYTES_MAX);
     }
 }

@@ -1,7 +1,7 @@
-//! The store of backups: an object store, a prefix in it, encryption keys, and further stores for jurisdictions.
+//! Reads and writes backup objects under a prefix of an object store, and encrypts them if it has a key.
 //!
-//! If a jurisdiction has a store of its own, the objects of its databases are only there. Callers name them with the prefix
-//! `jurisdictions/<jurisdiction>/`, which the names in that store lack.
+//! A jurisdiction (a data residency area) can have a separate store for its databases. An object name that starts with
+//! `jurisdictions/<jurisdiction>/` is routed to that store, with this prefix removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use tokio::time::timeout;
 use super::bucket::{self, Bucket, Variables};
 use super::encryption::EncryptionKeys;
 use super::object_names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
-use super::refusal::{Reason, Refusal, WRITABLE, is_not_writable};
-use super::{BackupError, OBJECT_WAIT, blocking};
+use super::refusal::{NOT_WRITABLE_ADVICE, Reason, Refusal, is_not_writable};
+use super::{BackupError, REQUEST_TIMEOUT, blocking};
 
 /// The timeout for checking the store at startup.
-pub(super) const ADMIT_WAIT: Duration = Duration::from_secs(5);
+pub(super) const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for deleting the probe object of a store check.
-const PROBE_REMOVAL_WAIT: Duration = Duration::from_secs(1);
+const PROBE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The verb for an upload in error messages.
 const CREATE: &str = "create";
 /// This folder has a marker for each key that objects of the store were encrypted with.
@@ -40,21 +40,21 @@ pub struct BackupStore {
     pub(super) prefix: Path,
     /// The prefix before [`BackupStore::within`] added to it.
     pub(super) root: Path,
-    /// The last part of the prefix. Encryption binds each object to it.
+    /// The last component of the prefix. It is part of each encrypted object's associated data.
     pub(super) name: String,
     pub(super) keys: Option<EncryptionKeys>,
     /// These jurisdictions have stores of their own.
     pub(super) jurisdictions: BTreeMap<String, BackupStore>,
     /// The URL of the store with its endpoint, for messages.
     pub(super) address: String,
-    pub(super) uploads: Arc<Uploads>,
+    pub(super) uploads: Arc<UploadQuirks>,
     /// Listings leave out the batches whose names sort before this one.
     pub(super) first_batch: String,
 }
 
 /// The store's requirements for uploads, as detected from its responses.
 #[derive(Debug, Default)]
-pub(super) struct Uploads {
+pub(super) struct UploadQuirks {
     /// The store does not implement `If-None-Match`.
     lacks_conditions: AtomicBool,
     /// The store demands a checksum with each upload.
@@ -127,7 +127,7 @@ impl BackupStore {
             }
             match std::fs::create_dir_all(folder) {
                 Err(error) if is_not_writable(&error) => {
-                    return Err(refuse(&format!("{error}. {WRITABLE}")));
+                    return Err(refuse(&format!("{error}. {NOT_WRITABLE_ADVICE}")));
                 }
                 made => made.map_err(|error| refuse(&error.to_string()))?,
             }
@@ -153,9 +153,9 @@ impl BackupStore {
         let endpoint = bucket.endpoint.as_deref().unwrap_or("AWS");
         Ok(Self {
             address: format!("'{url}' at {endpoint}"),
-            uploads: Arc::new(Uploads {
+            uploads: Arc::new(UploadQuirks {
                 checksummed: Some(bucket.checksummed),
-                ..Uploads::default()
+                ..UploadQuirks::default()
             }),
             ..Self::of(bucket.client, prefix)
         })
@@ -219,19 +219,18 @@ impl BackupStore {
 
     /// Checks that this node may write to this store and to those of jurisdictions.
     ///
-    /// 1. If other nodes wrote here with encryption keys, this node must have one of them. It need not have all, because keys are
-    ///    changed on one node after the other.
-    /// 2. The store must not overwrite objects. The check creates an object twice, under a new name.
+    /// 1. If the store has encrypted objects, this node must have one of their keys. One is enough, to allow a rolling key rotation.
+    /// 2. The store must not overwrite objects. The check creates a probe object twice, and expects the second attempt to fail.
     pub fn check(&self, unique: [u8; 16]) -> BoxFuture<'_, Result<(), BackupError>> {
         Box::pin(async move {
             for store in self.all() {
-                store.check_here(unique).await?;
+                store.check_this_store(unique).await?;
             }
             Ok(())
         })
     }
 
-    async fn check_here(&self, unique: [u8; 16]) -> Result<(), BackupError> {
+    async fn check_this_store(&self, unique: [u8; 16]) -> Result<(), BackupError> {
         let keys = self.root.clone().join(KEYS);
         let listed = self.client.list(Some(&keys)).map_ok(|key| key.location);
         let used: Vec<_> = self
@@ -240,14 +239,14 @@ impl BackupStore {
         let used: Vec<_> = used.iter().filter_map(Path::filename).collect();
         let is_known = |key: &&str| self.has_key(key);
         if !used.is_empty() && !used.iter().any(is_known) {
-            return Err(self.lacks_key(&used));
+            return Err(self.missing_key_error(&used));
         }
         let name = format!("probe/{:032x}", u128::from_be_bytes(unique));
         let probe = self.path(&name);
         self.put(&probe, Bytes::from_static(b"first")).await?;
         let again = self.put(&probe, Bytes::from_static(b"second")).await;
         // Ignore the result: a failed deletion only leaves a tiny probe object.
-        let _ = timeout(PROBE_REMOVAL_WAIT, self.client.delete(&probe)).await;
+        let _ = timeout(PROBE_REMOVAL_TIMEOUT, self.client.delete(&probe)).await;
         match again {
             Ok(()) => return Err(BackupError::Overwrites { name }),
             Err(error) if error.already_exists() => {}
@@ -271,7 +270,10 @@ impl BackupStore {
         // Two of the configured stores may be the same, so give each its own probe name.
         let checks = self.all().zip(0..).map(|(store, number)| {
             let unique = u128::from_be_bytes(unique).wrapping_add(number);
-            timeout(ADMIT_WAIT, store.check_here(unique.to_be_bytes()))
+            timeout(
+                STARTUP_CHECK_TIMEOUT,
+                store.check_this_store(unique.to_be_bytes()),
+            )
         });
         let checks: Vec<_> = checks.collect();
         let answered = join_all(checks).await.into_iter().flatten();
@@ -297,10 +299,10 @@ impl BackupStore {
         if lacking.is_empty() {
             return Ok(());
         }
-        Err(self.lacks_key(&lacking))
+        Err(self.missing_key_error(&lacking))
     }
 
-    fn lacks_key(&self, needed: &[&str]) -> BackupError {
+    fn missing_key_error(&self, needed: &[&str]) -> BackupError {
         let given = match &self.keys {
             Some(keys) => {
                 let names: Vec<_> = keys.names().collect();
@@ -317,8 +319,8 @@ impl BackupStore {
 
     /// Creates an object unless it exists.
     ///
-    /// If the store lacks conditional writes, this checks for the object first. That is a race only for two writers of one name. Each
-    /// history folder has a random backup name, so it is the only writer there, and a repeated upload has the same content.
+    /// If the store lacks conditional writes, this checks for the object first. That is not atomic, but safe: each voter writes under
+    /// its own random prefix, and a retry uploads the same content.
     pub(super) async fn put(&self, path: &Path, content: Bytes) -> Result<(), BackupError> {
         let lacks_conditions = &self.uploads.lacks_conditions;
         if !lacks_conditions.load(Ordering::Relaxed) {
@@ -367,14 +369,15 @@ impl BackupStore {
     /// object must have the same content.
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let (store, name) = self.store_of(name);
-        store.create_here(name, content).await
+        store.create_in_this_store(name, content).await
     }
 
-    async fn create_here(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
+    async fn create_in_this_store(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let (name, put) = match &self.keys {
             Some(keys) => {
                 let name = format!("{name}.{}", keys.name());
-                let (keys, full, plain) = (keys.clone(), self.full(&name), content.clone());
+                let (keys, full, plain) =
+                    (keys.clone(), self.associated_data(&name), content.clone());
                 let encrypted =
                     blocking("encrypt", &name, move || keys.encrypt(&full, &plain)).await?;
                 (name, encrypted)
@@ -383,13 +386,14 @@ impl BackupStore {
         };
         match self.put(&self.path(&name), put).await {
             Err(error) if error.already_exists() => {
-                if self.get_here(&name).await? == content {
+                if self.get_from_this_store(&name).await? == content {
                     return Ok(());
                 }
                 Err(BackupError::Conflict { name })
             }
             // A bucket with object lock may reject a repeated upload, so check whether the object is already there.
-            Err(error @ BackupError::Refused { .. }) => match self.get_here(&name).await {
+            Err(error @ BackupError::Refused { .. }) => match self.get_from_this_store(&name).await
+            {
                 Ok(there) if there == content => Ok(()),
                 _ => Err(error),
             },
@@ -400,10 +404,10 @@ impl BackupStore {
     /// The content of an object, by the name that [`BackupStore::list`] has for it.
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes, BackupError> {
         let (store, name) = self.store_of(name);
-        store.get_here(name).await
+        store.get_from_this_store(name).await
     }
 
-    async fn get_here(&self, name: &str) -> Result<Bytes, BackupError> {
+    async fn get_from_this_store(&self, name: &str) -> Result<Bytes, BackupError> {
         let path = self.path(name);
         let read = async { self.client.get(&path).await?.bytes().await };
         let content = self.with_timeout("read", name, read).await?;
@@ -411,9 +415,9 @@ impl BackupStore {
             return Ok(content);
         };
         let Some(keys) = self.keys.clone() else {
-            return Err(self.lacks_key(&[key]));
+            return Err(self.missing_key_error(&[key]));
         };
-        let (key, full) = (key.to_owned(), self.full(name));
+        let (key, full) = (key.to_owned(), self.associated_data(name));
         let opened = blocking("decrypt", name, move || keys.decrypt(&key, &full, content));
         opened.await?.map_err(|reason| BackupError::Damaged {
             name: name.to_owned(),
@@ -421,16 +425,16 @@ impl BackupStore {
         })
     }
 
-    /// Returns the name that encryption binds an object to.
-    fn full(&self, name: &str) -> String {
+    /// Returns the object's name prefixed with the backup's name, for use as associated data in encryption.
+    fn associated_data(&self, name: &str) -> String {
         format!("{}/{name}", self.name)
     }
 
     /// Lists all objects with their names.
     pub(crate) async fn list(&self) -> Result<Vec<(String, ObjectMeta)>, BackupError> {
-        let mut found = self.list_here().await?;
+        let mut found = self.list_this_store().await?;
         for (jurisdiction, store) in &self.jurisdictions {
-            let there = store.list_here().await?.into_iter();
+            let there = store.list_this_store().await?.into_iter();
             found.extend(there.map(|(name, object)| {
                 let name = format!("{JURISDICTIONS}{jurisdiction}/{name}");
                 (name, object)
@@ -442,7 +446,7 @@ impl BackupStore {
         Ok(found)
     }
 
-    async fn list_here(&self) -> Result<Vec<(String, ObjectMeta)>, BackupError> {
+    async fn list_this_store(&self) -> Result<Vec<(String, ObjectMeta)>, BackupError> {
         let mut listed = self.client.list(Some(&self.prefix));
         let mut found = Vec::new();
         while let Some(object) = self
@@ -457,7 +461,7 @@ impl BackupStore {
         Ok(found)
     }
 
-    /// Removes objects that are all in one store, with a timeout of [`OBJECT_WAIT`]. A missing object counts as removed.
+    /// Removes objects that are all in one store, with a timeout of [`REQUEST_TIMEOUT`]. A missing object counts as removed.
     pub(super) async fn remove(&self, names: &[String]) -> RemovalResult {
         let mut left = RemovalResult {
             count: names.len(),
@@ -494,7 +498,7 @@ impl BackupStore {
         asked: impl Future<Output = Result<T, object_store::Error>>,
     ) -> Result<T, BackupError> {
         let name = || name.to_owned();
-        match timeout(OBJECT_WAIT, asked).await {
+        match timeout(REQUEST_TIMEOUT, asked).await {
             Ok(answer) => answer.map_err(|because| match Refusal::within(&because) {
                 Some(refusal) => BackupError::Refused {
                     doing,

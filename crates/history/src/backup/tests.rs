@@ -31,7 +31,7 @@ use super::download::ObjectReader;
 use super::encryption::EncryptionKeys;
 use super::restore_test::{Allowance, RestoreTester};
 use super::uploader::Uploader;
-use super::{BackupError, BackupStore, Download, OBJECT_WAIT};
+use super::{BackupError, BackupStore, Download, REQUEST_TIMEOUT};
 use crate::test_voter::{INSERT, TABLE, Voter};
 
 /// Returns a store without faults, with this key.

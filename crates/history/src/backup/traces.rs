@@ -1,7 +1,7 @@
 //! Searches a store for leftover data of erased databases.
 //!
-//! An uploader tracks only its own removals. The store may also have the backups of earlier voters, and a disk that was not mounted
-//! during the erasure may be back.
+//! Each voter erases data only from its own backup. Data can remain in the backups of former voters, or on a backup disk that was
+//! unmounted during the erasure.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use futures_util::future::BoxFuture;
 use tidemark_protocol::LocalId;
 
-use super::object_names::{database_of, is_batch, part_of, split_jurisdiction};
+use super::object_names::{database_of, is_batch, parse_part_name, split_jurisdiction};
 use super::{BackupError, BackupStore};
 
 impl BackupStore {
@@ -27,7 +27,7 @@ impl BackupStore {
                 };
                 let written_ms =
                     u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0);
-                let database = part_of(name).and_then(|(file, _)| database_of(file));
+                let database = parse_part_name(name).and_then(|(file, _)| database_of(file));
                 if database.is_some_and(|it| databases.contains(&it))
                     || (is_batch(name) && existed_ms.contains(&written_ms))
                 {

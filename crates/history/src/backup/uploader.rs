@@ -1,14 +1,13 @@
 //! Uploads a node's history to its backup, for as long as the node runs.
 //!
-//! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a
-//!    day ([`obsolete_objects`]). There is one pass at the start, and one each day. An erasure is followed by a pass too,
-//!    which at once removes the objects of the erased databases, and all earlier batches.
+//! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a day
+//!    ([`obsolete_objects`]). There is one pass at the start, and one each day. An erasure is followed by a pass too, which at once
+//!    removes the objects of the erased databases, and all earlier batches (objects that mix data of many databases).
 //! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must not have
 //!    bytes that the local files could lose in a power failure.
 //! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]).
 //!
-//! When the store does not answer, the uploader waits, and the bytes wait on the local disk. Nothing waits for the uploader. If the
-//! store does not remove old objects, the next pass retries.
+//! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
@@ -27,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
 use super::object_names::{
-    BATCHES, COMPLETE, COVERAGE_FILE, ELSEWHERE, OBJECT_BYTES_MAX, database_of, is_batch,
-    is_complete_marker, is_ends, is_image, missing, name_prefix, part_name, part_of, run_after,
-    split_jurisdiction, upload_order,
+    BATCHES, COMPLETE, COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of,
+    is_batch, is_complete_marker, is_ends, is_image, missing, name_prefix, next_run_name,
+    parse_part_name, part_name, split_jurisdiction, upload_order,
 };
 use super::store::RemovalResult;
 use super::{BackupError, BackupStore, ends, io};
@@ -46,14 +45,14 @@ const RETRY_EVERY: Duration = Duration::from_secs(3600);
 const ERASURE_WAIT_FACTOR: u32 = 20;
 /// The longest range of a file that goes into a batch. A longer range becomes an object of its own.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// The backoff after a store error grows from `WAIT_MIN` to `WAIT_MAX`.
-const WAIT_MIN: Duration = Duration::from_millis(50);
-const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The backoff after a store error grows from `BACKOFF_MIN` to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// An obsolete object stays this many milliseconds, because a restore may be reading it.
-const MARGIN_MS: u64 = 24 * 3600 * 1000;
+const REMOVAL_GRACE_MS: u64 = 24 * 3600 * 1000;
 
 /// This many objects are removed together, which is the limit of one S3 request.
-const REMOVED_AT_ONCE: usize = 1000;
+const DELETES_PER_REQUEST: usize = 1000;
 
 /// Why the uploader or a round of restore tests has ended.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +87,7 @@ pub(crate) async fn run(
                 }
                 TaskError::Store(_) | TaskError::History(_) => {
                     tracing::warn!(error = why, "the backup begins anew");
-                    sleep(WAIT_MAX).await;
+                    sleep(BACKOFF_MAX).await;
                 }
             }
         }
@@ -96,7 +95,7 @@ pub(crate) async fn run(
     stop.run_until_cancelled(work).await;
 }
 
-/// One run of the uploader.
+/// The state of the task that uploads the history. It is created anew each time the task restarts.
 pub(super) struct Uploader {
     databases: Arc<dyn Databases>,
     archive: Arc<Archive>,
@@ -109,8 +108,7 @@ pub(super) struct Uploader {
     waiting: SyncedFiles,
     /// The objects whose local file was already gone at the last pass.
     gone: HashSet<String>,
-    /// The prefix of a database's objects selects their store. It is `None` if the jurisdiction is unknown; the database is
-    /// not uploaded then.
+    /// Each database's object name prefix, which selects its store. `None` (unknown jurisdiction) suspends its uploads.
     name_prefixes: HashMap<LocalId, Option<String>>,
     /// The backup lacks writes to these databases, because their jurisdiction was unknown.
     left_out: HashSet<LocalId>,
@@ -159,7 +157,7 @@ impl Uploader {
         let unique = u32::from_be_bytes([a, b, c, d]);
         // From now on the archive reports synced files. The first pass finds the earlier ones.
         archive.take_synced_files(false).await?;
-        archive.resume_uploading(began_ms).await?;
+        archive.load_upload_progress(began_ms).await?;
         Ok(Self {
             databases,
             store: store.within(&name),
@@ -195,10 +193,10 @@ impl Uploader {
         retry.end();
         loop {
             let began = Instant::now();
-            self.pass().await?;
+            self.run_full_pass().await?;
             let (passed, took) = (Instant::now(), began.elapsed());
             let is_erased = self.archive.backup_erasure().await? >= self.erased.number;
-            while passed.elapsed() < self.pass_after(took, is_erased) {
+            while passed.elapsed() < self.next_pass_delay(took, is_erased) {
                 sleep(UPLOAD_EVERY).await;
                 self.upload_changes().await?;
             }
@@ -206,7 +204,7 @@ impl Uploader {
     }
 
     /// Returns the time between the last pass and the next. `is_erased` means that the backup has no erasure pending.
-    fn pass_after(&self, took: Duration, is_erased: bool) -> Duration {
+    fn next_pass_delay(&self, took: Duration, is_erased: bool) -> Duration {
         if self.archive.erased().version > self.erased.version {
             return RETRY_EVERY.min(took * ERASURE_WAIT_FACTOR);
         }
@@ -219,13 +217,13 @@ impl Uploader {
     }
 
     /// Compares all files with the store, uploads what it lacks, and removes obsolete objects.
-    pub(super) async fn pass(&mut self) -> Result<(), TaskError> {
+    pub(super) async fn run_full_pass(&mut self) -> Result<(), TaskError> {
         // Read the erased databases first. Their local files are gone, so no batch written from now on has their data.
         let erased = self.archive.erased();
         self.erased = erased.clone();
         let mut stored = self.stored().await?;
         if (self.batches, self.rounds) == (0, 0) {
-            self.run = run_after(&self.run, stored.batches.iter().map(|(name, _)| &**name));
+            self.run = next_run_name(&self.run, stored.batches.iter().map(|(name, _)| &**name));
         }
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
         let databases = self.archive.histories().await?;
@@ -297,8 +295,8 @@ impl Uploader {
         self.remove_obsolete(stored, &local_files).await
     }
 
-    /// Removes the objects of erased databases and of cancelled moves. After a new erasure it removes the batches from before this
-    /// pass too, unless a restore test fails: then one of them may be needed to recover another database.
+    /// Removes the objects of erased databases and of cancelled moves. After a new erasure, it also removes older batches, which may
+    /// contain erased data. Batches are kept while a restore test is failing, as another database may need them.
     async fn remove_erased(
         &mut self,
         stored: &mut StoredObjects,
@@ -326,7 +324,7 @@ impl Uploader {
         if ends_erasure {
             let batches = stored.batches.extract_if(.., |(name, _)| is_batch(name));
             names.extend(batches.map(|(name, _)| name));
-            self.archive.note_removal();
+            self.archive.count_removal();
         }
         let RemovalResult { count, error } = self.remove_while_uploading(names).await?;
         self.archive
@@ -340,7 +338,7 @@ impl Uploader {
                 "the store did not remove objects that have erased data"
             );
         } else if ends_erasure && count == 0 {
-            self.archive.note_backup_erasure(erased.number).await?;
+            self.archive.save_backup_erasure(erased.number).await?;
         }
         Ok(())
     }
@@ -398,7 +396,7 @@ impl Uploader {
         for (name, object) in listed {
             let written_ms = object.last_modified.timestamp_millis();
             let written_ms = u64::try_from(written_ms).unwrap_or(0);
-            if let Some((file, range)) = part_of(&name) {
+            if let Some((file, range)) = parse_part_name(&name) {
                 let file = stored.files.entry(file.to_owned()).or_default();
                 file.push(Part {
                     range,
@@ -440,7 +438,7 @@ impl Uploader {
                 continue;
             };
             let file = format!("{database}/{name}");
-            // A new catalogue file gets its own object: a restore finds the newest cluster by the epoch in these objects' names.
+            // Do not batch a new catalogue file: a restore reads the epoch from its object name, to pick the newest backup.
             let goes_alone = database == LocalId::CATALOGUE && from == 0;
             if goes_alone || length.saturating_sub(from) > PIECE_BYTES_MAX {
                 for range in upload_order(&file, std::iter::once(from..length)) {
@@ -482,9 +480,9 @@ impl Uploader {
         self.send_ends(ends).await?;
         if is_complete {
             if self.left_out.is_empty() {
-                self.archive.note_uploaded(now_ms).await?;
+                self.archive.save_upload_progress(now_ms).await?;
             }
-            self.archive.note_round();
+            self.archive.count_upload_round();
             self.archive.upload_status().stopped.set(0);
         }
         Ok(())
@@ -515,7 +513,8 @@ impl Uploader {
                 let own = jurisdiction.filter(|name| stores.contains_key(name));
                 if let Some(name) = &own {
                     let content = Bytes::copy_from_slice(name.as_bytes());
-                    self.create(&format!("{ELSEWHERE}{name}"), content).await?;
+                    self.create(&format!("{SEPARATE_STORE_PREFIX}{name}"), content)
+                        .await?;
                 }
                 Some(name_prefix(own.as_deref()))
             }
@@ -628,14 +627,14 @@ impl Uploader {
 /// Returns the objects that may be removed at `now_ms`:
 ///
 /// - batches and `ends` objects from before this pass, which has uploaded all their content again;
-/// - objects that are older than the retention period, if their file is not `local_files` and was `gone` at the last pass too.
+/// - objects that are older than the retention period, if their local file is missing now and was missing at the last pass too.
 fn obsolete_objects(
     stored: StoredObjects,
     local_files: &HashSet<String>,
     gone: &mut HashSet<String>,
     (now_ms, retention_ms): (u64, u64),
 ) -> Vec<String> {
-    let margin_ms = now_ms.saturating_sub(MARGIN_MS);
+    let margin_ms = now_ms.saturating_sub(REMOVAL_GRACE_MS);
     let horizon_ms = margin_ms.saturating_sub(retention_ms);
     let batches = stored.batches.into_iter();
     let mut old: Vec<_> = batches
@@ -661,8 +660,8 @@ fn obsolete_objects(
 
 /// Removes objects, and returns how many remain.
 ///
-/// An object lock may protect recent batches but no older object, and each store has its own rules. So each store's batches, `ends`
-/// objects and other objects are tried separately, each kind until a request removes nothing.
+/// Objects are grouped by store and kind, because S3 object lock may protect some groups only. The rest of a group is skipped once a
+/// request deletes nothing.
 async fn remove(store: &BackupStore, names: Vec<String>) -> RemovalResult {
     let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for name in names {
@@ -673,7 +672,7 @@ async fn remove(store: &BackupStore, names: Vec<String>) -> RemovalResult {
     let mut left = RemovalResult::default();
     for names in kinds.into_values() {
         left.count += names.len();
-        for some in names.chunks(REMOVED_AT_ONCE) {
+        for some in names.chunks(DELETES_PER_REQUEST) {
             let RemovalResult { count, error } = store.remove(some).await;
             left.count -= some.len() - count;
             left.error = left.error.or(error);
@@ -699,7 +698,7 @@ impl Retry {
     fn new(archive: &Archive) -> Self {
         Self {
             tries: 0,
-            backoff: Backoff::new(WAIT_MIN, WAIT_MAX),
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             was_refused: false,
             stopped: archive.upload_status().stopped.clone(),
         }
@@ -746,7 +745,7 @@ mod tests {
     /// The backup has the only copy of a file that was lost locally, so it must not be removed early.
     #[test]
     fn object_goes_when_its_file_was_gone_for_a_day_and_is_older_than_history_is_kept() {
-        let day = MARGIN_MS;
+        let day = REMOVAL_GRACE_MS;
         let stored = || {
             let part = |file: &str, written_ms| Part {
                 name: part_name(file, &(0..5)),

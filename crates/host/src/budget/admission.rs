@@ -1,7 +1,8 @@
 //! Admission control: decides whether the process has the memory for more work.
 //!
-//! The pools alone cannot decide that. Together they are larger than the memory, and no pool counts the memory of small requests
-//! and of connections. [`decide`] has all the rules, and does no I/O. Its callers supply the measurements.
+//! The budget's per-purpose limits (pools) add up to more than the memory, and do not cover small requests or connections. So each
+//! demand is also checked against the process's free memory. [`decide`] has all the rules, and does no I/O. Its callers supply the
+//! measurements.
 //!
 //! | demand | must leave free | exempt |
 //! |---|---|---|
@@ -14,11 +15,11 @@
 
 use super::{Budget, MIB};
 
-/// The memory that a small write may take on its way to the log, the replicas and the history.
+/// The estimated memory that a small write uses until it reaches the Raft log, the replicas and the archive.
 const REQUEST_BYTES: usize = 128 << 10;
-/// How often a write's body may be copied on that way.
+/// The estimated number of copies made of a write request's body while it is processed.
 const BODY_COPIES: usize = 8;
-/// Requests are exempt while together they take less than the memory divided by this.
+/// Requests skip the memory check while their total estimated memory is below the limit divided by this.
 const EXEMPT_DIVISOR: usize = 64;
 /// Larger reservations must leave more memory free. A statement that fills its page cache stays below this size.
 const MEDIUM_BYTES_MAX: usize = 6 * MIB;
@@ -26,7 +27,7 @@ const MEDIUM_BYTES_MAX: usize = 6 * MIB;
 /// What needs memory, with the counts that its rule reads.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Demand {
-    /// A reservation of `held` bytes grows by `more`. The pool's other users may still allocate `copies` without reserving them.
+    /// A reservation of `held` bytes grows by `more`. Other reservations may need `copies` extra bytes to copy their data.
     Reservation {
         held: usize,
         more: usize,
@@ -57,7 +58,7 @@ pub(super) enum Verdict {
     Refused,
 }
 
-/// Decides on a demand, for a process that uses `used` of its `limit` bytes. Inlining leaves each caller only its own rule.
+/// Admits or rejects `demand` when the process uses `used` of `limit` bytes. Inlined so that the `match` folds away.
 #[inline(always)]
 pub(super) fn decide(demand: Demand, used: usize, limit: usize) -> Verdict {
     let free = limit.saturating_sub(used);
@@ -67,7 +68,7 @@ pub(super) fn decide(demand: Demand, used: usize, limit: usize) -> Verdict {
         false => Verdict::Refused,
     };
     let within_quarters = |quarters: usize, all: Requests, body_bytes: usize| {
-        // Other bodies count as no larger than this one, or large bodies would keep all small ones out.
+        // Assume that no other body is larger than this one. Otherwise a few large requests would lock out all small ones.
         let bodies_max = all.running * body_bytes.max(REQUEST_BYTES);
         if bodies_max <= limit / EXEMPT_DIVISOR * quarters / 4 {
             return Verdict::Exempt;
@@ -83,7 +84,7 @@ pub(super) fn decide(demand: Demand, used: usize, limit: usize) -> Verdict {
             };
             admit_if(used.saturating_add(needed) <= limit)
         }
-        // The rule for reservations covers a body of this size.
+        // A body of 1 MiB or more is checked when its memory is reserved.
         Demand::Request(_, MIB..) => Verdict::Exempt,
         Demand::Request(all, body_bytes) => within_quarters(4, all, body_bytes),
         Demand::LongQueue(all) => within_quarters(3, all, 0),
@@ -105,13 +106,13 @@ impl Budget {
         if verdict != Verdict::Exempt
             && let Some(memory) = self.scans.memory.get()
         {
-            memory.note(REQUEST_BYTES / 4, verdict == Verdict::Refused);
+            memory.record_use(REQUEST_BYTES / 4, verdict == Verdict::Refused);
         }
         verdict != Verdict::Refused
     }
 
-    /// Whether request capacity is so low that the rest should go to databases with short queues.
-    pub fn is_short_of_requests(&self) -> bool {
+    /// Whether the node is near its request limit, so that it should reject requests for databases with long queues.
+    pub fn is_near_request_limit(&self) -> bool {
         self.requests.is_nearly_full()
             || self.verdict(Demand::LongQueue(self.running_requests())) == Verdict::Refused
     }
@@ -125,13 +126,13 @@ impl Budget {
     /// Counts bytes received from a client, and returns whether there is enough memory to keep reading.
     pub fn admits_input(&self, bytes: usize) -> bool {
         if let Some(memory) = self.scans.memory.get() {
-            memory.note(bytes, false);
+            memory.record_use(bytes, false);
         }
         let connections = self.connections.used() + self.sockets.used();
         self.verdict(Demand::Input { connections }) != Verdict::Refused
     }
 
-    /// Decides by the last measurement of the process.
+    /// Admits or rejects `demand` using the last memory measurement.
     #[inline(always)]
     fn verdict(&self, demand: Demand) -> Verdict {
         match self.scans.memory.get() {
@@ -143,7 +144,7 @@ impl Budget {
     #[inline]
     fn running_requests(&self) -> Requests {
         Requests {
-            // Long polls only wait, and have a bound of their own.
+            // Exclude long polls: they are idle, and have their own limit.
             running: self.requests.used().saturating_sub(self.long_polls.used()),
             body_bytes: self.body_bytes.used(),
         }
@@ -212,7 +213,7 @@ mod tests {
     fn requests_are_refused_and_connections_closed_only_as_the_memory_fills() {
         static RESIDENT_MIB: AtomicU64 = AtomicU64::new(0);
         let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
-        budget.keep_within(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
+        budget.limit_memory(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
         let refusals = |resident_mib, sockets, requests, bodies| {
             RESIDENT_MIB.store(resident_mib, Relaxed);
             let _held = [
@@ -222,7 +223,7 @@ mod tests {
             ];
             let is_cut_off = !budget.admits_input(4 * MIB);
             let (is_short, shrinks) = (
-                budget.is_short_of_requests(),
+                budget.is_near_request_limit(),
                 budget.should_shrink_buffers(),
             );
             [is_short, !budget.admits_request(0), shrinks, is_cut_off]
@@ -245,7 +246,7 @@ mod tests {
     #[test]
     fn many_bodies_below_a_mebibyte_keep_out_their_like_and_no_small_one() {
         let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
-        budget.keep_within(512 * MIB, || Some(300 << 20));
+        budget.limit_memory(512 * MIB, || Some(300 << 20));
         assert!(budget.admits_input(4 * MIB));
         let _running = budget.requests.reserve_anyway(Holder::NODE, 60);
         let _bodies = budget.body_bytes.reserve_anyway(Holder::NODE, 30 * MIB);
@@ -257,7 +258,7 @@ mod tests {
     fn many_short_requests_make_the_node_measure_and_close_databases() {
         static RESIDENT_MIB: AtomicU64 = AtomicU64::new(420);
         let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
-        budget.keep_within(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
+        budget.limit_memory(512 * MIB, || Some(RESIDENT_MIB.load(Relaxed) << 20));
         let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, 60 * MIB);
         let _running = budget.requests.reserve_anyway(Holder::NODE, 1000);
         let admitted = (0..1000).take_while(|_| budget.admits_request(0));

@@ -1,12 +1,12 @@
-//! A file whose handle the node may close between two uses, so that it can have more databases open than it has handles.
+//! A file that is closed and reopened on demand, so that a node can keep more databases open than it has file descriptors.
 //!
-//! The handles of all such files are one cache, of the size of [`FileHandles::share_of_databases`](super::FileHandles). When it is
-//! full, opening a file closes another that was not used lately (the clock algorithm). A handle that is in use closes after that use.
+//! The open descriptors form one cache, limited to [`FileHandles::share_of_databases`](super::FileHandles) and evicted by the clock
+//! algorithm. An evicted descriptor closes when its last user drops it.
 //!
-//! A file may be written through one handle and synced through another. A sync covers the file, and not the handle. Linux 4.17 and
-//! later also report a failed write to the new handle, unless it was reported to another.
+//! Reopening between a write and its fsync is safe, because fsync covers the whole file. Since Linux 4.17 the new descriptor also
+//! receives any writeback error that was not yet reported.
 //!
-//! The file must not be renamed or removed while it is in use.
+//! The file is reopened by path, so it must not be renamed or removed while in use.
 
 use std::collections::VecDeque;
 use std::io;
@@ -40,7 +40,7 @@ pub struct FileHandle {
 struct Slot {
     /// The cache's reference. The slot is in the cache's queue exactly while it has one.
     cached: Option<Arc<FileHandle>>,
-    /// All users share one handle, because closing any would release the lock.
+    /// The handle shared by all users. There is only one, because closing any descriptor releases the file's POSIX lock.
     open: Weak<FileHandle>,
     was_used: bool,
     is_locked: bool,
@@ -77,7 +77,7 @@ impl CachedFile {
         self.handle_in(self.mode)
     }
 
-    /// Takes the kind of lock that SQLite in another process respects. It holds whenever the file has a handle.
+    /// Takes a POSIX lock, which keeps out SQLite in other processes. It lapses on eviction, and is retaken on reopening.
     pub fn lock(&self) -> io::Result<()> {
         let handle = self.handle()?;
         let mut slot = self.slot.lock();
@@ -119,7 +119,7 @@ fn lock(file: &DiskFile) -> io::Result<()> {
 }
 
 impl Cache {
-    /// Adds a file. At most `open` of the files in the queue still exist.
+    /// Queues a file for later eviction. `open` is the number of open handles, used to decide when to purge dropped files.
     fn add(&self, slot: &Arc<Mutex<Slot>>, open: usize) {
         let mut queue = self.0.lock();
         if queue.len() > 2 * open {

@@ -1,7 +1,7 @@
 //! Counts the file handles of a node, because a voter exits if it cannot open a file.
 //!
-//! Databases and connections are counted. A part of the limit stays for all else, such as the log, the history and files that
-//! are open for a moment. The *share* of databases is half of what connections leave.
+//! Only database files and network connections are counted. Part of the limit is set aside for the Raft log, the archive and
+//! short-lived files. The databases' *share* (quota) is half of the handles that connections are not using.
 //!
 //! | when | then |
 //! |---|---|
@@ -29,7 +29,7 @@ pub struct FileHandles {
     /// The handles that open databases have.
     pub databases: Pool,
     pub connections: Pool,
-    /// The handles of databases that are about to open. Otherwise all requests of a burst would see the same room.
+    /// Handles reserved for databases about to open, so that concurrent requests do not count on the same free handles.
     pub(super) opening: Pool,
     pub(super) cache: Cache,
 }
@@ -72,7 +72,7 @@ impl FileHandles {
     }
 
     /// Waits until a client's connection may be accepted.
-    pub async fn room_to_accept(&self) {
+    pub async fn wait_to_accept(&self) {
         self.close_excess();
         while self.left() < self.databases.size() / 16 {
             sleep(CHECK_INTERVAL).await;

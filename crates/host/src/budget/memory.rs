@@ -1,11 +1,10 @@
-//! Measures the memory of the process for admission control.
+//! Measures the process's memory use for admission control.
 //!
-//! Each pool is large enough for the largest request, so together they are larger than the memory. And much is in no pool: what
-//! the allocator keeps, stacks, the buffers of libraries. So a reservation that reaches a further mebibyte is also compared with
-//! what the process really has. Smaller ones never are.
+//! The budget's pools alone cannot prevent running out of memory: their limits add up to more than is available, and they omit
+//! stacks, library buffers and allocator overhead. So whenever a reservation crosses a MiB boundary, resident memory is checked too.
 //!
-//! The kernel counts memory only once it is touched. A burst may reserve much before that. So the process counts as having at
-//! least what it had before the burst, plus what the burst has reserved.
+//! Resident memory lags during a burst of requests, because the kernel counts pages only once they are touched. So the estimate is at
+//! least the resident memory before the burst, plus the bytes now reserved.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -17,7 +16,7 @@ use super::open_databases::Shortage;
 use super::pool::WeakPool;
 
 /// Requests count as a burst once they have together reserved more than this.
-const QUIET_BYTES_MAX: usize = 8 << 20;
+const BURST_BYTES_MIN: usize = 8 << 20;
 
 /// The callback that makes the allocator release freed memory. It is global, because the allocator is.
 static RELEASE: OnceLock<Mutex<fn()>> = OnceLock::new();
@@ -37,11 +36,11 @@ pub(super) struct Memory {
     pub(super) limit: usize,
     resident: fn() -> Option<u64>,
     /// The pools in which requests reserve memory before allocating it.
-    of_requests: Vec<WeakPool>,
+    request_pools: Vec<WeakPool>,
     before_burst: AtomicUsize,
     /// The resident memory at the last measurement. The scan of open databases measures it every second.
     measured: AtomicUsize,
-    /// The wrapping sum of the bytes passed to `note`.
+    /// The wrapping sum of the bytes passed to `record_use`.
     noted: AtomicUsize,
     shortage: Arc<Shortage>,
 }
@@ -50,13 +49,13 @@ impl Memory {
     pub(super) fn new(
         limit: usize,
         resident: fn() -> Option<u64>,
-        of_requests: Vec<WeakPool>,
+        request_pools: Vec<WeakPool>,
         shortage: Arc<Shortage>,
     ) -> Self {
         Self {
             limit,
             resident,
-            of_requests,
+            request_pools,
             before_burst: AtomicUsize::new(0),
             measured: AtomicUsize::new(0),
             noted: AtomicUsize::new(0),
@@ -64,20 +63,20 @@ impl Memory {
         }
     }
 
-    /// Whether a reservation that holds `held` bytes may grow by `more`. Others may yet allocate `copies` without reserving them.
-    /// If not, idle databases begin to close.
+    /// Whether a reservation of `held` bytes may grow by `more`, leaving `copies` bytes for other users to copy their data. A refusal
+    /// also starts closing idle databases.
     #[cold]
     pub(super) fn has_room_for(&self, held: usize, more: usize, copies: usize) -> bool {
         let fits = self.admits(Demand::Reservation { held, more, copies });
         if !fits {
-            self.shortage.of_memory();
+            self.shortage.signal_low_memory();
         }
         fits
     }
 
-    /// Counts unreserved memory use. After each 128th of the limit, measures the process, and starts closing idle databases if memory
-    /// is short. With `was_refused`, the allocator first releases freed memory, so that it is not counted.
-    pub(super) fn note(&self, bytes: usize, was_refused: bool) {
+    /// Records memory use that no pool tracks. Each time it adds up to 1/128 of the limit, measures the process, and starts closing
+    /// idle databases if memory is low. If `was_refused`, the allocator first returns freed memory to the system.
+    pub(super) fn record_use(&self, bytes: usize, was_refused: bool) {
         let step = (self.limit / 128).max(1);
         if self.noted.fetch_add(bytes, Relaxed) % step + bytes < step {
             return;
@@ -86,7 +85,7 @@ impl Memory {
             release();
         }
         if self.is_short() {
-            self.shortage.of_memory();
+            self.shortage.signal_low_memory();
         }
     }
 
@@ -96,7 +95,7 @@ impl Memory {
         self.measured.load(Relaxed)
     }
 
-    /// Whether no large reservation would fit.
+    /// Whether memory is so low that any large reservation would be refused.
     pub(super) fn is_short(&self) -> bool {
         let (held, more, copies) = (usize::MAX, 0, 0);
         !self.admits(Demand::Reservation { held, more, copies })
@@ -104,7 +103,7 @@ impl Memory {
 
     /// Decides by a new measurement. Before a refusal, the allocator returns its freed memory to the system.
     fn admits(&self, demand: Demand) -> bool {
-        let fits = || decide(demand, self.taken(), self.limit) != Verdict::Refused;
+        let fits = || decide(demand, self.measure_usage(), self.limit) != Verdict::Refused;
         fits() || {
             release();
             fits()
@@ -112,12 +111,12 @@ impl Memory {
     }
 
     /// Measures resident memory, and returns the estimated usage, including reserved memory that is not touched yet.
-    fn taken(&self) -> usize {
+    fn measure_usage(&self) -> usize {
         let resident = (self.resident)().and_then(|it| usize::try_from(it).ok());
         let resident = resident.unwrap_or(0);
         self.measured.store(resident, Relaxed);
-        let reserved: usize = self.of_requests.iter().map(WeakPool::used).sum();
-        let before = match reserved <= QUIET_BYTES_MAX {
+        let reserved: usize = self.request_pools.iter().map(WeakPool::used).sum();
+        let before = match reserved <= BURST_BYTES_MIN {
             true => resident,
             false => resident.min(self.before_burst.load(Relaxed)),
         };
@@ -135,7 +134,7 @@ mod tests {
     #[test]
     fn pools_share_the_memory_that_the_process_has_left_and_small_requests_pass() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
-        budget.keep_within(500 * MIB, || Some(100 << 20));
+        budget.limit_memory(500 * MIB, || Some(100 << 20));
         let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, 60 * MIB);
         let closed = || budget.begin_scan().databases.of(1000);
         let statement = budget.statement_bytes.try_reserve(Holder::NODE, 240 * MIB);
@@ -155,7 +154,7 @@ mod tests {
     #[test]
     fn databases_close_when_memory_is_short_though_no_request_is_large() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
-        budget.keep_within(500 * MIB, || Some(401 << 20));
+        budget.limit_memory(500 * MIB, || Some(401 << 20));
         let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, 60 * MIB);
         assert_eq!(budget.begin_scan().databases.of(1000), 500);
     }
@@ -164,7 +163,7 @@ mod tests {
     #[test]
     fn statements_leave_room_for_the_copies_of_the_others() {
         let budget = Budget::new(Sizes::within(500 * MIB, 10_000, 1));
-        budget.keep_within(500 * MIB, || Some(100 << 20));
+        budget.limit_memory(500 * MIB, || Some(100 << 20));
         let statement = |_| budget.statement_bytes.try_reserve(Holder::NODE, 60 * MIB);
         assert_eq!(Vec::from_iter((0..4).filter_map(statement)).len(), 3);
     }

@@ -1,16 +1,16 @@
-//! Keeps the open databases of a node within their memory.
+//! Limits the memory of a node's open databases.
 //!
-//! An open database takes little by itself. Its SQLite connections take more, and each closes after its use if their pool is full.
-//! A node *scans* its open databases once a second, and closes what was not used lately.
+//! Open databases and their SQLite connections, which use more memory, have separate limits (pools). A connection closes after use if
+//! its pool is full. In addition, a scan runs once a second and closes the least recently used of each.
 //!
-//! | when | then |
+//! | condition | action |
 //! |---|---|
-//! | connections or their schemas nearly fill their pool | a scan closes the least recently used connections |
-//! | databases fill their pool | a scan closes the least recently used databases |
-//! | they exceed it by a quarter, or a request finds no memory | the next scan begins at once |
-//! | a scan finds that the process has four fifths of its memory | it closes half of both |
-//! | they exceed it by half, or many are opening | a request waits before it opens another |
-//! | they exceed it by three quarters | a voter's log closes others before it opens one; a replica closes a copy right after its transactions |
+//! | the connection or schema pool is nearly full | the scan closes connections |
+//! | the database pool is full | the scan closes databases |
+//! | the database pool is at 125%, or a request is refused memory | the next scan starts at once |
+//! | the process uses 80% of its memory | the scan closes half of the databases and connections |
+//! | the database pool is at 150%, or many databases are opening | requests wait before opening a database |
+//! | the database pool is at 175% | a voter closes databases before opening one for a commit; a replica closes each after applying |
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -28,7 +28,7 @@ use crate::{Deadline, block_until};
 /// The handles that a database may have while it opens.
 const FILES_TO_OPEN: usize = 4;
 /// How long a request waits for other databases to close.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// State shared between the periodic scan of open databases and the rest of the node.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(super) struct Shortage {
 }
 
 impl Shortage {
-    pub(super) fn of_memory(&self) {
+    pub(super) fn signal_low_memory(&self) {
         self.is_of_memory.store(true, Relaxed);
         self.began.notify_one();
     }
@@ -121,14 +121,14 @@ impl Budget {
         self.open_database_bytes.used() / (4 + quarters) > self.open_database_bytes.size() / 4
     }
 
-    /// Whether open databases are so far over their limit that not even a commit may leave another one open.
-    pub fn is_short_for_commits(&self) -> bool {
+    /// Whether open databases use over 175% of their memory limit, so that applying a commit must not leave another open.
+    pub fn is_far_over_open_limit(&self) -> bool {
         self.databases_exceed(3)
     }
 
     /// Reserves the handles with which a request opens a database. Returns `None` if it must wait.
     pub fn try_reserve_to_open(&self, holder: Holder) -> Option<Reservation> {
-        let (reserved, handles) = (self.try_reserve_last_to_open(holder)?, &self.file_handles);
+        let (reserved, handles) = (self.try_reserve_last_handles(holder)?, &self.file_handles);
         let is_crowded = handles.opening.used() > handles.share_of_databases().max(FILES_TO_OPEN);
         (!is_crowded && !self.databases_exceed(2)).then_some(reserved)
     }
@@ -139,7 +139,7 @@ impl Budget {
         holder: Holder,
         is_open: impl Fn() -> bool,
     ) -> Option<Reservation> {
-        let deadline = Deadline::after(WAIT_MAX);
+        let deadline = Deadline::after(OPEN_TIMEOUT);
         while !is_open() && !deadline.has_passed() {
             if let Some(reserved) = self.try_reserve_to_open(holder) {
                 return Some(reserved);
@@ -151,9 +151,9 @@ impl Budget {
 
     /// Blocks for some seconds until a database can be opened for a committed transaction.
     pub fn reserve_to_open_for_commit(&self, holder: Holder) -> Option<Reservation> {
-        let deadline = Instant::now() + WAIT_MAX;
+        let deadline = Instant::now() + OPEN_TIMEOUT;
         loop {
-            let reserved = self.try_reserve_last_to_open(holder);
+            let reserved = self.try_reserve_last_handles(holder);
             if reserved.is_some() || Instant::now() >= deadline {
                 return reserved;
             }
@@ -162,7 +162,7 @@ impl Budget {
     }
 
     /// Reserves even the last handles, for a request that cannot wait any longer. Returns `None` if none are left.
-    pub fn try_reserve_last_to_open(&self, holder: Holder) -> Option<Reservation> {
+    pub fn try_reserve_last_handles(&self, holder: Holder) -> Option<Reservation> {
         let handles = &self.file_handles;
         handles.close_excess();
         let reserved = handles.opening.reserve_anyway(holder, FILES_TO_OPEN);
@@ -188,7 +188,7 @@ mod tests {
             let _open = (budget.open_database_bytes).reserve_anyway(Holder::NODE, bytes);
             let may_open = budget.try_reserve_to_open(Holder::NODE).is_some();
             let closed = budget.begin_scan().databases.of(bytes);
-            (closed, may_open, budget.is_short_for_commits())
+            (closed, may_open, budget.is_far_over_open_limit())
         };
         assert_eq!(state(1000), (0, true, false));
         assert_eq!(state(1250), (250, true, false));

@@ -57,7 +57,7 @@ impl Pool {
         }))
     }
 
-    /// Lets a database that holds little exceed the size when others have filled the pool.
+    /// Makes the pool fair: when it is full, a database that has reserved little may still exceed the limit slightly.
     pub(super) fn fair(self) -> Self {
         self.0.shares.get_or_init(Shares::default);
         self
@@ -84,7 +84,7 @@ impl Pool {
         WeakPool(Arc::downgrade(&self.0))
     }
 
-    pub(super) fn share(&self, memory: Arc<Memory>, is_copied: bool) {
+    pub(super) fn attach_memory(&self, memory: Arc<Memory>, is_copied: bool) {
         self.0.memory.get_or_init(|| (memory, is_copied));
     }
 
@@ -109,7 +109,7 @@ impl Pool {
         reservation.try_grow(amount).then_some(reservation)
     }
 
-    /// Reserves `amount` even beyond the size. The caller makes room, or has checked a bound of its own.
+    /// Reserves `amount` even if the pool is full. The caller must evict something, or enforce its own limit.
     pub fn reserve_anyway(&self, holder: Holder, amount: usize) -> Reservation {
         let mut reservation = Reservation::empty(self.clone(), holder);
         reservation.grow(amount);

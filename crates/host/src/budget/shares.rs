@@ -1,10 +1,10 @@
-//! Keeps one database from taking a pool away from all others.
+//! Fair sharing of a resource pool, so that one database cannot starve the others.
 //!
-//! A database alone may fill the pool. Others may then exceed its size, by an eighth in all. Each of them may hold only as much as is
-//! still free of that eighth. So the largest holders are refused first, and however many compete, some room is left for one that
-//! holds little. Choudhury and Hahne call this rule a dynamic threshold (IEEE/ACM Transactions on Networking 6, 1998).
+//! Any database may fill the pool. A full pool has an overflow allowance of 1/8 of its size. A database may use it only while its own
+//! usage is no more than what remains of the allowance. So heavy users are refused first, and some room is left for a light user.
+//! This is the dynamic threshold of Choudhury and Hahne (IEEE/ACM Transactions on Networking 6, 1998).
 //!
-//! A database is charged only for what it takes while the pool is more than half full. So a lightly loaded node takes no lock here.
+//! Usage is tracked per database only while the pool is over half full, which avoids locking under light load.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! The disk of a node. All its files are reached through it, SQLite's too.
+//! The file system abstraction through which a node does all file I/O, including SQLite's.
 //!
-//! Code holds a [`DiskPath`], which knows its disk, and opens it as a [`DiskFile`]. Another kind of disk implements [`Disk`] and
-//! [`OpenFile`]. Their methods default to the real file system, so an implementation overrides only what differs.
+//! A [`DiskPath`] pairs a path with its [`Disk`], and opens as a [`DiskFile`]. Encrypted and simulated disks implement [`Disk`] and
+//! [`OpenFile`], whose default methods use the real file system.
 
 mod file;
 mod path;
@@ -118,7 +118,7 @@ pub trait Disk: Send + Sync + 'static {
         os::try_sync_file_system(path)
     }
 
-    /// Returns the simulation's scheduler for log flushes. With `None`, the log's thread flushes at once.
+    /// Returns the simulation's scheduler for Raft log flushes. With `None`, flushes are not delayed.
     fn slow(self: Arc<Self>) -> Option<Arc<dyn SlowDisk>> {
         None
     }
@@ -187,7 +187,7 @@ pub trait OpenFile: Send + Sync + 'static {
         self.system_file().try_lock()
     }
 
-    /// Gives this empty file the content of `from` by sharing its blocks. After `false` the caller must write all of it.
+    /// Makes this empty file a reflink copy of `from`. Returns `false` if it cannot, and the caller must copy the bytes.
     fn try_share_blocks(&self, from: &dyn OpenFile) -> bool {
         from.key_id().is_none() && os::try_share_blocks(from.system_file(), self.system_file())
     }

@@ -17,7 +17,7 @@ use crate::block_until;
 const SYNC_EVERY_BYTES: usize = 1 << 20;
 /// The maximum number of attempts, and their interval, to open a file while the process is out of file handles.
 const TRIES_MAX: u32 = 2500;
-const TRY_EVERY: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A path on a [`Disk`]. Each method behaves like the one of the same name in [`std::fs`] or [`Path`].
 ///
@@ -82,7 +82,7 @@ impl DiskPath {
 
     /// Returns the paths in this directory, in any order.
     pub fn list(&self) -> io::Result<Vec<Self>> {
-        let paths = when_a_handle_is_free(|| self.disk.list(self))?.into_iter();
+        let paths = retry_on_emfile(|| self.disk.list(self))?.into_iter();
         Ok(paths.map(|path| self.with_path(path)).collect())
     }
 }
@@ -126,7 +126,7 @@ impl DiskPath {
 /// The content of files.
 impl DiskPath {
     pub fn open_with(&self, mode: Mode) -> io::Result<DiskFile> {
-        let file = when_a_handle_is_free(|| self.disk.open(self, mode))?;
+        let file = retry_on_emfile(|| self.disk.open(self, mode))?;
         Ok(DiskFile::new(file, mode.appends))
     }
 
@@ -144,7 +144,7 @@ impl DiskPath {
 
     /// Makes a file without a name in this directory.
     pub fn temporary_file(&self) -> io::Result<DiskFile> {
-        let file = when_a_handle_is_free(|| self.disk.temporary_file(self))?;
+        let file = retry_on_emfile(|| self.disk.temporary_file(self))?;
         Ok(DiskFile::new(file, false))
     }
 
@@ -279,8 +279,8 @@ impl DiskPath {
     }
 }
 
-/// Runs `open` again for a while if the process has no handle left. Hundreds of threads may each hold one while they sync a file.
-fn when_a_handle_is_free<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+/// Retries `open` for a while on EMFILE, which is often brief: hundreds of threads may each hold a file to sync it.
+fn retry_on_emfile<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut tries = 1;
     loop {
         match open() {
@@ -288,7 +288,10 @@ fn when_a_handle_is_free<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
                 if tries < TRIES_MAX && Errno::from_io_error(&error) == Some(Errno::MFILE) =>
             {
                 tries += 1;
-                block_until(Instant::now() + TRY_EVERY, std::future::pending::<()>());
+                block_until(
+                    Instant::now() + RETRY_INTERVAL,
+                    std::future::pending::<()>(),
+                );
             }
             opened => return opened,
         }
@@ -383,7 +386,7 @@ mod tests {
                 0..3 => Err(errno.into()),
                 failed => Ok(failed),
             };
-            assert_eq!(when_a_handle_is_free(open).ok(), expected);
+            assert_eq!(retry_on_emfile(open).ok(), expected);
         }
     }
 

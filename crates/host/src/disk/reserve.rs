@@ -1,12 +1,12 @@
-//! A voter's disk, which keeps its last space for the log and the databases.
+//! Keeps emergency disk space, so that a voter can still write its Raft log and databases on a full disk.
 //!
-//! A voter cannot go on unless it writes what is committed. Its leader refuses writes long before that ([`Space`]), but another
-//! program can fill the disk at any moment. So the voter holds space in the file `reserve`. A write that finds the disk full
-//! frees a part of it and is repeated. If the reserve is used up, the write waits for room, as if the disk hung. Only writes are
-//! repeated, never a sync: the kernel may have dropped the pages that it could not write.
+//! The leader rejects writes well before the disk fills ([`Space`]), but another program can fill it at any time. So the voter
+//! preallocates space in the file `reserve`. A write that fails with ENOSPC releases some of that space and is retried. Once the
+//! reserve is used up, the write blocks until space is free. A failed fsync is never retried, because the kernel may have dropped the
+//! dirty pages.
 //!
-//! Until it is used, the reserve lies beyond the end of its file, so copies of the directory see an empty file. It outlasts the
-//! process, so a voter also starts on a full disk. It is filled again whenever a measurement finds enough free space.
+//! The space is allocated past the end of the file, so backups see an empty file. It survives restarts, so a voter can start on a
+//! full disk. It is refilled when enough space is free again.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -27,10 +27,10 @@ const FILL_BYTES_MIN: u64 = 256 << 10;
 /// A non-essential file checks the free space each time this many bytes were written.
 const CHECK_EVERY_BYTES: u64 = 256 << 10;
 /// The retry interval of a write that waits for free space.
-const TRY_EVERY: Duration = Duration::from_millis(200);
-/// A disk counts as broken if it has this much spare space, yet reports being full `REFUSALS_MAX` times in a row.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// A disk counts as broken if it has this much spare space, yet reports being full `FALSE_ENOSPC_MAX` times in a row.
 const ROOM_BYTES_MIN: u64 = 1 << 20;
-const REFUSALS_MAX: u32 = 3;
+const FALSE_ENOSPC_MAX: u32 = 3;
 
 /// A disk with reserved emergency space in one data directory. It wraps the encryption layer, if any, so that a write holds none of
 /// that layer's locks while it waits for free space.
@@ -63,7 +63,7 @@ struct GuardedFile {
 enum Kind {
     /// A file that the voter cannot run without. It may use the reserve, and waits for free space.
     Essential,
-    /// An image that will become a database file. While small it is treated as essential, as it may be a new database.
+    /// A snapshot that will become a database file. It is essential while small, because it may be a newly created database.
     Image,
     /// A file that will replace an essential one. It may use the reserve, but does not wait.
     Replacement,
@@ -108,7 +108,7 @@ impl ReserveDisk {
 }
 
 impl Reserve {
-    fn inside<'p>(&self, path: &'p Path) -> Option<&'p Path> {
+    fn relative_path<'p>(&self, path: &'p Path) -> Option<&'p Path> {
         let mut roots = self.roots.iter();
         roots.find_map(|root| path.strip_prefix(root).ok())
     }
@@ -119,7 +119,8 @@ impl Reserve {
             let rest = [ARCHIVE, SPOOL].map(|folder| inside.strip_prefix(folder).ok());
             rest.iter().flatten().any(|it| !it.as_os_str().is_empty())
         };
-        self.inside(path).is_some_and(|inside| !is_apart(inside))
+        self.relative_path(path)
+            .is_some_and(|inside| !is_apart(inside))
     }
 
     fn file(&self) -> io::Result<Arc<dyn OpenFile>> {
@@ -159,7 +160,7 @@ impl Reserve {
             let has_room =
                 free >= bytes as u64 + ROOM_BYTES_MIN && error.kind() != ErrorKind::QuotaExceeded;
             refusals = if has_room { refusals + 1 } else { 0 };
-            if refusals == REFUSALS_MAX || !(self.may_wait)() {
+            if refusals == FALSE_ENOSPC_MAX || !(self.may_wait)() {
                 return Err(error);
             }
             if !has_room && !std::mem::replace(&mut has_waited, true) {
@@ -168,7 +169,7 @@ impl Reserve {
                 );
             }
             #[allow(clippy::disallowed_methods)] // No event says that a disk has room again.
-            std::thread::sleep(TRY_EVERY);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
 
@@ -224,10 +225,10 @@ impl Disk for ReserveDisk {
         Ok(self.guard(file, kind))
     }
 
-    /// A file in the log's directory holds a transaction that the log has accepted, and must not fail.
+    /// Creates a temporary file. In the Raft log's directory it is essential, because it holds an accepted transaction.
     fn temporary_file(&self, directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
         let make = || self.0.inner.temporary_file(directory);
-        Ok(match self.0.inside(directory) {
+        Ok(match self.0.relative_path(directory) {
             Some(inside) if inside == Path::new(LOG) => {
                 self.guard(self.0.retry(0, make)?, Kind::Essential)
             }
@@ -254,13 +255,13 @@ impl Disk for ReserveDisk {
 
     /// Measures the free space, and refills the reserve if possible.
     fn space(&self, path: &Path) -> io::Result<Space> {
-        if self.0.inside(path).is_none() {
+        if self.0.relative_path(path).is_none() {
             return SystemDisk.space(path);
         }
         let mut held = self.0.held.lock();
         let mut space = SystemDisk.space(path)?;
         let missing = space.reserve_size().saturating_sub(*held);
-        let more = missing.min(space.for_temporary_files());
+        let more = missing.min(space.free_for_temp_files());
         if more >= FILL_BYTES_MIN {
             *held = self.0.fill(*held + more).unwrap_or(*held);
             space = SystemDisk.space(path)?;
@@ -282,7 +283,7 @@ impl GuardedFile {
         }
     }
 
-    /// Fails a write to an image or temporary file if it would take the space that the log and the databases need.
+    /// Fails a write to an image or temporary file if it would take the space that the Raft log and the databases need.
     fn admit(&self, bytes: usize) -> io::Result<()> {
         if matches!(self.kind, Kind::Essential | Kind::Replacement) {
             return Ok(());
@@ -291,7 +292,7 @@ impl GuardedFile {
         let before = written.load(Relaxed);
         if before / CHECK_EVERY_BYTES != (before + bytes) / CHECK_EVERY_BYTES {
             let space = SystemDisk.space(&self.reserve.roots[0])?;
-            if space.for_temporary_files() < bytes + CHECK_EVERY_BYTES {
+            if space.free_for_temp_files() < bytes + CHECK_EVERY_BYTES {
                 let free = space.free;
                 let text = format!("the disk is full: its last {free} bytes are kept for the log");
                 return Err(io::Error::new(ErrorKind::StorageFull, text));

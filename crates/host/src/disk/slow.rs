@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-/// A simulated disk. It decides when the log is synced, and when completion is reported.
+/// A simulated disk. It decides when the Raft log is synced, and when completion is reported.
 pub trait SlowDisk: Send + Sync + 'static {
-    /// Schedules a flush of the log: first `flush`, then the function that it returns.
+    /// Schedules a Raft log flush: calls `flush` later, and then the callback that it returns.
     ///
-    /// Neither may run before this call returns, or inside another flush. After a crash they may never run. The log asks
-    /// for no other flush until both have run.
+    /// Neither may run before this method returns or inside another flush, and after a crash they may never run. The next flush is
+    /// requested only after both have run.
     fn flush(&self, flush: Flush);
 }
 
-/// Makes all that was appended to the log durable. Returns a callback that wakes the waiters.
+/// Syncs all entries appended to the Raft log. Returns a callback that wakes the tasks waiting for them.
 pub type Flush = Box<dyn FnOnce() -> Box<dyn FnOnce() + Send> + Send>;
 
 impl fmt::Debug for dyn SlowDisk {

@@ -1,15 +1,14 @@
 //! The free space thresholds of a voter's disk.
 //!
-//! What matters least stops first, so that the log can always be written:
+//! The *reserve* is emergency space that the voter preallocates ([`super::ReserveDisk`]), and the *margin* is free space on top of
+//! it. As the disk fills, the least important writes stop first, so that the Raft log stays writable longest:
 //!
-//! | what is left | what stops |
+//! | space left | what stops |
 //! |---|---|
-//! | the reserve and the margin | writes that make a database larger |
-//! | the reserve and half of the margin | temporary files, and images that are being fetched |
-//! | half of the reserve | all other writes of clients, except the deletion of a database |
-//! | a quarter of the reserve | a follower's log |
-//!
-//! The *reserve* is space that the voter has taken for itself ([`super::ReserveDisk`]), so that no other program gets it.
+//! | reserve + margin | writes that grow a database |
+//! | reserve + margin / 2 | temporary files and snapshot downloads |
+//! | reserve / 2 | all other client writes, except deleting a database |
+//! | reserve / 4 | appends to a follower's Raft log |
 
 const MIB: u64 = 1 << 20;
 
@@ -51,11 +50,11 @@ impl Space {
         }
     }
 
-    pub fn for_growth(self) -> u64 {
+    pub fn free_for_growth(self) -> u64 {
         self.above(self.reserve_size() + self.margin())
     }
 
-    pub fn for_temporary_files(self) -> u64 {
+    pub fn free_for_temp_files(self) -> u64 {
         self.free.saturating_sub(self.kept_from_temporary_files())
     }
 
@@ -63,11 +62,11 @@ impl Space {
         self.margin() / 2
     }
 
-    pub fn for_changes(self) -> u64 {
+    pub fn free_for_writes(self) -> u64 {
         self.above(self.reserve_size() / 2)
     }
 
-    pub fn for_log(self) -> u64 {
+    pub fn free_for_log(self) -> u64 {
         self.above(self.reserve_size() / 4)
     }
 
@@ -90,10 +89,10 @@ mod tests {
             };
             space.reserved = space.reserve_size();
             let uses = [
-                Space::for_growth,
-                Space::for_temporary_files,
-                Space::for_changes,
-                Space::for_log,
+                Space::free_for_growth,
+                Space::free_for_temp_files,
+                Space::free_for_writes,
+                Space::free_for_log,
             ];
             for (index, room) in uses.iter().enumerate() {
                 assert!(room(space) > 0, "use {index} of {space:?}");

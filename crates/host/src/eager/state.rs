@@ -1,4 +1,4 @@
-//! Decides which thread polls a task.
+//! The atomic state that decides which thread polls an eager task. It guarantees:
 //!
 //! 1. At most one thread polls the future at a time, and it sees all that earlier polls wrote.
 //! 2. Each wake is followed by a poll that sees what the waker wrote, unless the future has ended.

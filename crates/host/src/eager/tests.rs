@@ -66,9 +66,9 @@ fn on_another_thread(work: impl FnOnce() + Send + 'static) -> ThreadId {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_runs_a_chain_up_to_its_bound_and_the_runtime_the_rest() {
-    let (first, tasks) = chain(TAKEN_MAX + 5).await;
+    let (first, tasks) = chain(SCOPE_TASKS_MAX + 5).await;
     let waker = on_another_thread(|| scope(|| first.send(())).expect("waits"));
-    assert_eq!(ran_on(waker, tasks).await, TAKEN_MAX);
+    assert_eq!(ran_on(waker, tasks).await, SCOPE_TASKS_MAX);
 }
 
 #[tokio::test(flavor = "multi_thread")]

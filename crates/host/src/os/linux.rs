@@ -17,8 +17,7 @@ pub fn try_sync_file_system(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Gives the empty file `to` the content of `from` by sharing its blocks, as XFS and btrfs can. After `false` the caller must
-/// write all of it.
+/// Makes the empty file `to` a reflink copy of `from` (XFS, btrfs). On `false` the caller must copy the bytes.
 pub fn try_share_blocks(from: &fs::File, to: &fs::File) -> bool {
     rustix::fs::ioctl_ficlone(to, from).is_ok()
 }
@@ -93,9 +92,8 @@ pub fn open_files() -> Option<u64> {
     }
 }
 
-/// Returns the lowest memory limit of a process's cgroups. `own` has a line for each hierarchy: `4:memory:/a/b`, or `0::/a/b` in
-/// version 2. A container may see the outside names of its groups while its own group is mounted as the root, so every ancestor
-/// that exists counts.
+/// Returns the lowest memory limit among a process's cgroups and their ancestors. `own` is `/proc/self/cgroup`, with lines like
+/// `4:memory:/a/b` (v1) or `0::/a/b` (v2). In a container that path may not exist, because its cgroup is mounted as the root.
 fn cgroup_limit(own: &str, root: &Path) -> Option<u64> {
     let bounds = own.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);

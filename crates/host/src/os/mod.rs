@@ -3,8 +3,8 @@
 //! Three more Linux-specific parts are elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, and the program's
 //! allocator. `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
 //!
-//! Trap: on macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so
-//! sync files only through them.
+//! On macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so sync files only
+//! through them.
 
 #[cfg(target_os = "linux")]
 mod linux;

@@ -1,13 +1,13 @@
-//! Works out which recorded times may be wrong after a node has corrected its time, and describes them as a [`ClockStep`].
+//! After a large clock correction, computes the range of transaction timestamps that may be wrong, as a [`ClockStep`].
 
 use tidemark_protocol::clock::{ClockStep, TOLERANCE_MS};
 
 use super::{ClockState, STEPS_MAX, STORE_EVERY_MS, difference};
 use crate::timestamp;
 
-/// A clock that is set forward this soon after a start or a step has probably been wrong since then, unless the error is small.
+/// If the clock needs a large forward correction this soon after it was last set, assume that it was wrong all along.
 const RECENT_MS: u64 = 10 * 60_000;
-/// A step undoes an earlier jump of about its size, if that is at most this many times as long ago. Otherwise drift may explain it.
+/// A correction reverses an earlier jump only if the jump's age is at most this multiple of its size. Otherwise it may be drift.
 const UNDONE_AGE_FACTOR: u64 = 1000;
 
 impl ClockState {
@@ -19,13 +19,13 @@ impl ClockState {
         })
     }
 
-    /// Describes a step, unless the node has given no time to a transaction.
+    /// Returns the timestamps made suspect by setting the clock from `from_ms` to `to_ms`. `None` if this node was not leader.
     pub(super) fn step(&self, from_ms: u64, to_ms: u64) -> Option<ClockStep> {
         let doubted_ms = self.doubted_ms.unwrap_or(self.now_ms);
         let step_ms = difference(to_ms, from_ms);
         let since_ms = match self.jump_undone_by(step_ms) {
             Some(index) => self.jumps[index].0,
-            // These times now come again, but the node has not used those that it skipped.
+            // Setting the clock back repeats a range of timestamps. Exclude the part that an earlier forward jump skipped.
             None if step_ms < 0 => {
                 let skip = self
                     .jumps
@@ -40,7 +40,7 @@ impl ClockState {
             }
             None => doubted_ms,
         };
-        // A database's times never go back. So what was written since a step back may have any time from before that step.
+        // Timestamps never decrease, so writes made after the clock was set back may have timestamps up to `highest_ms`.
         let is_return = (from_ms..to_ms).contains(&self.highest_ms);
         self.has_led.then_some(ClockStep {
             since_ms,
@@ -49,12 +49,12 @@ impl ClockState {
         })
     }
 
-    /// Describes the step from this stored state to the time after a start, unless the node was merely down in between.
+    /// Compares this saved state with `to_ms`, the time after a restart. Returns `None` if downtime explains the difference.
     pub(super) fn step_at_start(&self, to_ms: u64) -> Option<ClockStep> {
         let stopped_ms = self.now_ms + STORE_EVERY_MS;
         if to_ms + TOLERANCE_MS < self.now_ms {
             let since_ms = self.step(self.now_ms, to_ms)?.since_ms;
-            // The stop hides a part of the error. A jump that caused the error has all of it.
+            // The downtime makes the clock error look smaller. If a recorded jump caused the error, use that jump's size.
             let cause = self.jumps.iter().rfind(|it| it.0 == since_ms);
             let error_ms = cause.map_or(stopped_ms - to_ms, |it| {
                 it.1.unsigned_abs().max(self.now_ms - to_ms)
@@ -71,7 +71,7 @@ impl ClockState {
         step.filter(|_| may_have_lagged)
     }
 
-    pub(super) fn note_own(&mut self, step: Option<ClockStep>) {
+    pub(super) fn record_own_step(&mut self, step: Option<ClockStep>) {
         let Some(step) = step else { return };
         let (since, until) = (timestamp(step.since_ms), timestamp(step.from_ms));
         tracing::warn!(

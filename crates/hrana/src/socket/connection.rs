@@ -1,8 +1,10 @@
-//! The streams, cursors and stored SQL texts of one WebSocket.
+//! The state of one Hrana WebSocket: its streams (logical SQL connections), cursors and stored SQL texts.
 //!
-//! Clients pipeline requests: they fetch from a cursor before it has opened. So all operations on a stream and its cursors go through
-//! the stream's queue. Large requests and unfetched entries are charged to the node's memory pool for bodies. Small ones, streams and
-//! stored SQL are charged to the pool for sockets.
+//! Clients pipeline requests, so a fetch can arrive before its cursor has opened. Each stream therefore queues its operations and
+//! runs them in order.
+//!
+//! All of this is charged to the node's memory budget: large requests and cursor results to the pool for request bodies, and the rest
+//! to the pool for sockets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::run_requests::write;
 use crate::wire::{Message, Refusal, Request, SocketRequest, Text, is_too_large};
 
 /// The maximum number of requests in flight per connection. At this limit the socket is not read.
-const WAITING_MAX: usize = 128;
+const IN_FLIGHT_MAX: usize = 128;
 /// The maximum number of streams per connection, and also of cursors.
 const STREAMS_MAX: usize = 1024;
 /// The maximum total size of the SQL texts that a connection may store.
@@ -37,11 +39,11 @@ const TEXTS_MAX: usize = 1024;
 const STREAM_BYTES: usize = 1536;
 const ENTRY_BYTES: usize = 256;
 /// The memory guaranteed to each connection for streams, cursors and queued requests.
-const OWN_BYTES: usize = 16 << 10;
+const GUARANTEED_BYTES: usize = 16 << 10;
 /// A queued request up to this size never pauses reading, since other requests may wait for a `COMMIT` behind it.
 const TINY_BYTES_MAX: usize = 1024;
-/// Up to this many cursors keep their small results even when memory is short, because their batches have run.
-const SPARED_CURSORS: usize = 32;
+/// With at most this many cursors, results are kept even if memory is short, since their statements have already run.
+const GUARANTEED_CURSORS: usize = 32;
 
 /// The client broke the protocol: the code to close the socket with, and why.
 pub(super) struct Violation(pub(super) u16, pub(super) String);
@@ -73,7 +75,7 @@ pub(super) struct Connection {
     cursors: BTreeMap<i32, Option<Key>>,
     texts: BTreeMap<i32, String>,
     memory_of_texts: BTreeMap<i32, Reservation>,
-    /// A pool of [`OWN_BYTES`].
+    /// A pool of [`GUARANTEED_BYTES`].
     own_memory: Pool,
     /// A request was queued while the node is short of memory. Reading pauses until a request completes.
     lacks_memory: bool,
@@ -134,7 +136,7 @@ impl Connection {
             cursors: BTreeMap::new(),
             texts: BTreeMap::new(),
             memory_of_texts: BTreeMap::new(),
-            own_memory: Pool::new(OWN_BYTES),
+            own_memory: Pool::new(GUARANTEED_BYTES),
             lacks_memory: false,
             working: FuturesUnordered::new(),
             waiting: 0,
@@ -144,7 +146,7 @@ impl Connection {
 
     /// Whether another message may be read.
     pub(super) fn has_room(&self) -> bool {
-        self.waiting < WAITING_MAX && !self.lacks_memory
+        self.waiting < IN_FLIGHT_MAX && !self.lacks_memory
     }
 
     /// Does what a message asks for, or queues it.
@@ -234,7 +236,7 @@ impl Connection {
             SocketRequest::StoreSql(number, sql) => return Ok(Some(self.store(number, sql))),
             SocketRequest::CloseSql(number) => {
                 self.forget(number);
-                return Ok(Some(Ok(plain("close_sql"))));
+                return Ok(Some(Ok(empty_response("close_sql"))));
             }
             SocketRequest::InStream(number, request) => {
                 let key = key_of(&self.numbers, "stream", number)?;
@@ -277,7 +279,7 @@ impl Connection {
             Operation::Run(Ok((_, None)), _) => ENTRY_BYTES + bytes,
             Operation::Run(..) | Operation::Fetch(..) | Operation::CloseCursor(_) => ENTRY_BYTES,
         };
-        let memory = stream.is_busy.then(|| self.keep_waiting(bytes));
+        let memory = stream.is_busy.then(|| self.reserve_queued(bytes));
         let stream = self.streams.get_mut(&key).expect("it is open");
         stream.queue.push_back((id, operation, memory));
         self.run_queue(key);
@@ -285,7 +287,7 @@ impl Connection {
     }
 
     fn open_stream(&mut self, number: i32) -> Result<Result<Bytes, Refusal>, Violation> {
-        // The client must also close a stream that failed to open.
+        // Register the id first: the client must close a stream even if it failed to open.
         if self.numbers.len() >= 2 * STREAMS_MAX || self.numbers.insert(number, None).is_some() {
             return Err(violation(format!(
                 "stream {number} is open, or too many are"
@@ -302,18 +304,18 @@ impl Connection {
         self.last_key += 1;
         self.numbers.insert(number, Some(self.last_key));
         self.streams.insert(self.last_key, stream);
-        Ok(Ok(plain("open_stream")))
+        Ok(Ok(empty_response("open_stream")))
     }
 
     fn store(&mut self, number: i32, sql: String) -> Result<Bytes, Refusal> {
         // Remove the old text first: if the new one is refused, later requests must not run the old one.
         self.forget(number);
         // Reserve no bytes for an oversized text, so that it fails with the size error and not for lack of memory.
-        let memory =
-            self.keep_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
+        let memory = self
+            .reserve_shared(ENTRY_BYTES + sql.len() * usize::from(sql.len() <= TEXT_BYTES_MAX))?;
         baton::store(&mut self.texts, number, sql, (TEXTS_MAX, TEXT_BYTES_MAX))?;
         self.memory_of_texts.insert(number, memory);
-        Ok(plain("store_sql"))
+        Ok(empty_response("store_sql"))
     }
 
     fn forget(&mut self, number: i32) {
@@ -355,34 +357,34 @@ impl Connection {
     /// Reserves memory that outlasts a request: from this connection's pool, or else from the pool of all sockets.
     fn keep(&self, bytes: usize) -> Result<Reservation, Refusal> {
         let own = self.own_memory.try_reserve(Holder::NODE, bytes);
-        own.map_or_else(|| self.keep_shared(bytes), Ok)
+        own.map_or_else(|| self.reserve_shared(bytes), Ok)
     }
 
-    fn keep_shared(&self, bytes: usize) -> Result<Reservation, Refusal> {
+    fn reserve_shared(&self, bytes: usize) -> Result<Reservation, Refusal> {
         let kept = self.client.gateway.admission.keep(&self.client.head, bytes);
         kept.map_err(|failure| of_statement(&failure))
     }
 
-    fn keep_anyway(&self, bytes: usize) -> Reservation {
+    fn force_reserve(&self, bytes: usize) -> Reservation {
         let Client { gateway, head, .. } = &*self.client;
-        gateway.admission.keep_anyway(head, bytes)
+        gateway.admission.force_reserve(head, bytes)
     }
 
     /// Reserves memory for a queued request. Never fails, because the request may end a transaction.
-    fn keep_waiting(&mut self, bytes: usize) -> Reservation {
+    fn reserve_queued(&mut self, bytes: usize) -> Reservation {
         if let Some(own) = self.own_memory.try_reserve(Holder::NODE, bytes) {
             return own;
         }
-        let shared = self.keep_shared(bytes);
+        let shared = self.reserve_shared(bytes);
         let is_short = shared.is_err() || self.client.gateway.admission.should_shrink_buffers();
         self.lacks_memory = is_short && bytes > TINY_BYTES_MAX;
-        shared.unwrap_or_else(|_| self.keep_anyway(bytes))
+        shared.unwrap_or_else(|_| self.force_reserve(bytes))
     }
 
     /// Reserves the memory of a cursor's entries.
-    fn keep_entries(&self, bytes: usize) -> Result<Reservation, Refusal> {
+    fn reserve_cursor(&self, bytes: usize) -> Result<Reservation, Refusal> {
         match self.hold(bytes)?.map_or_else(|| self.keep(bytes), Ok) {
-            Err(_) if self.cursors.len() <= SPARED_CURSORS => Ok(self.keep_anyway(bytes)),
+            Err(_) if self.cursors.len() <= GUARANTEED_CURSORS => Ok(self.force_reserve(bytes)),
             kept => kept,
         }
     }
@@ -397,7 +399,7 @@ impl Connection {
                 Operation::Fetch(cursor, count) => stream.fetch(cursor, count),
                 Operation::CloseCursor(cursor) => {
                     stream.cursors.remove(&cursor);
-                    Ok(plain("close_cursor"))
+                    Ok(empty_response("close_cursor"))
                 }
                 Operation::Run(work, then) => {
                     stream.is_busy = true;
@@ -430,17 +432,17 @@ impl Connection {
                 let entries = done.result.and_then(|lines| {
                     // The batch has run, so the error must not look retryable.
                     let text = "the batch ran, but this node has no room to keep its results";
-                    let held = self.keep_entries(lines.len());
+                    let held = self.reserve_cursor(lines.len());
                     let held = held.map_err(|_| refusal("RESPONSE_TOO_LARGE", text))?;
                     Ok((lines, held))
                 });
-                let opened = entries.as_ref().map(|_| plain("open_cursor"));
+                let opened = entries.as_ref().map(|_| empty_response("open_cursor"));
                 self.answer(done.id, opened.map_err(Refusal::clone));
                 stream.cursors.insert(cursor, entries);
             }
             // Closing always succeeds for the client, whatever the node returned.
             OnDone::CloseStream => {
-                self.answer(done.id, Ok(plain("close_stream")));
+                self.answer(done.id, Ok(empty_response("close_stream")));
                 for (id, operation, _) in stream.queue {
                     self.answer(id, operation.without_stream());
                 }
@@ -505,8 +507,8 @@ impl Operation {
     /// Returns the operation's result for a stream that is closed or failed to open.
     fn without_stream(self) -> Result<Bytes, Refusal> {
         match self {
-            Self::Run(_, OnDone::CloseStream) => Ok(plain("close_stream")),
-            Self::CloseCursor(_) => Ok(plain("close_cursor")),
+            Self::Run(_, OnDone::CloseStream) => Ok(empty_response("close_stream")),
+            Self::CloseCursor(_) => Ok(empty_response("close_cursor")),
             Self::Run(..) | Self::Fetch(..) => {
                 Err(refusal("STREAM_CLOSED", "the stream is not open"))
             }
@@ -515,6 +517,6 @@ impl Operation {
 }
 
 /// A response that has only its type.
-fn plain(name: &str) -> Bytes {
+fn empty_response(name: &str) -> Bytes {
     format!(r#"{{"type":"{name}"}}"#).into()
 }

@@ -8,7 +8,7 @@ use tidemark_protocol::d1::QueryBounds;
 
 use super::{Request, Step};
 
-/// Parsing stops at this many statements. Up to here a request is read whole, and its refusal has the exact count.
+/// Parsing stops at this many statements. This exceeds the real limit, so that most errors can give the exact count.
 const STATEMENTS_READ_MAX: usize = 100_000;
 /// The prefix of the error message for too many statements.
 const TOO_MANY: &str = "the request has more than";

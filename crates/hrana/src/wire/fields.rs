@@ -20,7 +20,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-fn needed<T>(field: Option<T>, name: &str) -> Result<T, String> {
+fn require<T>(field: Option<T>, name: &str) -> Result<T, String> {
     field.ok_or_else(|| format!("missing field `{name}`"))
 }
 
@@ -46,8 +46,8 @@ impl TryFrom<MessageFields> for Message {
         Ok(match sent.r#type {
             MessageType::Hello => Self::Hello(sent.jwt),
             MessageType::Request => Self::Request(
-                needed(sent.request_id, "request_id")?,
-                needed(sent.request, "request")?.of_socket()?,
+                require(sent.request_id, "request_id")?,
+                require(sent.request, "request")?.into_socket_request()?,
             ),
         })
     }
@@ -95,19 +95,19 @@ impl TryFrom<Fields> for Request {
         Ok(match sent.r#type {
             Type::Close => Self::Close,
             Type::Execute => Self::Execute {
-                stmt: needed(sent.stmt, "stmt")?,
+                stmt: require(sent.stmt, "stmt")?,
             },
             Type::Batch => Self::Batch {
-                batch: needed(sent.batch, "batch")?,
+                batch: require(sent.batch, "batch")?,
             },
             Type::Sequence => Self::Sequence { text },
             Type::Describe => Self::Describe { text },
             Type::StoreSql => Self::StoreSql {
-                sql_id: needed(text.sql_id, "sql_id")?,
-                sql: needed(text.sql, "sql")?,
+                sql_id: require(text.sql_id, "sql_id")?,
+                sql: require(text.sql, "sql")?,
             },
             Type::CloseSql => Self::CloseSql {
-                sql_id: needed(text.sql_id, "sql_id")?,
+                sql_id: require(text.sql_id, "sql_id")?,
             },
             Type::GetAutocommit => Self::GetAutocommit,
             Type::OpenStream
@@ -120,19 +120,19 @@ impl TryFrom<Fields> for Request {
 }
 
 impl Fields {
-    fn of_socket(self) -> Result<SocketRequest, String> {
-        let stream = || needed(self.stream_id, "stream_id");
-        let cursor = || needed(self.cursor_id, "cursor_id");
-        let text = || needed(self.sql_id, "sql_id");
+    fn into_socket_request(self) -> Result<SocketRequest, String> {
+        let stream = || require(self.stream_id, "stream_id");
+        let cursor = || require(self.cursor_id, "cursor_id");
+        let text = || require(self.sql_id, "sql_id");
         Ok(match self.r#type {
             Type::OpenStream => SocketRequest::OpenStream(stream()?),
             Type::CloseStream => SocketRequest::InStream(stream()?, Request::Close),
-            Type::StoreSql => SocketRequest::StoreSql(text()?, needed(self.sql, "sql")?),
+            Type::StoreSql => SocketRequest::StoreSql(text()?, require(self.sql, "sql")?),
             Type::CloseSql => SocketRequest::CloseSql(text()?),
             Type::OpenCursor => SocketRequest::OpenCursor {
                 stream: stream()?,
                 cursor: cursor()?,
-                batch: needed(self.batch, "batch")?,
+                batch: require(self.batch, "batch")?,
             },
             Type::FetchCursor => SocketRequest::FetchCursor(cursor()?, self.max_count.unwrap_or(1)),
             Type::CloseCursor => SocketRequest::CloseCursor(cursor()?),
@@ -171,19 +171,19 @@ impl TryFrom<ConditionFields> for Condition {
     fn try_from(sent: ConditionFields) -> Result<Self, String> {
         Ok(match sent.r#type {
             ConditionType::Ok => Self::Ok {
-                step: needed(sent.step, "step")?,
+                step: require(sent.step, "step")?,
             },
             ConditionType::Error => Condition::Error {
-                step: needed(sent.step, "step")?,
+                step: require(sent.step, "step")?,
             },
             ConditionType::Not => Self::Not {
-                cond: needed(sent.cond, "cond")?,
+                cond: require(sent.cond, "cond")?,
             },
             ConditionType::And => Self::And {
-                conds: needed(sent.conds, "conds")?,
+                conds: require(sent.conds, "conds")?,
             },
             ConditionType::Or => Self::Or {
-                conds: needed(sent.conds, "conds")?,
+                conds: require(sent.conds, "conds")?,
             },
             ConditionType::IsAutocommit => Self::IsAutocommit,
         })
@@ -248,7 +248,7 @@ impl TryFrom<ValueFields> for Argument {
             (ValueType::Float, value) => Value::Real(typed(value)?),
             (ValueType::Text, value) => Value::Text(typed(value)?),
             (ValueType::Blob, _) => {
-                let bytes = BASE64.decode(needed(sent.base64, "base64")?);
+                let bytes = BASE64.decode(require(sent.base64, "base64")?);
                 Value::Blob(bytes.map_err(|error| format!("a blob is not base64: {error}"))?)
             }
         };
@@ -257,7 +257,7 @@ impl TryFrom<ValueFields> for Argument {
 }
 
 fn typed<T: DeserializeOwned>(value: Option<Json>) -> Result<T, String> {
-    T::deserialize(needed(value, "value")?).map_err(|error| error.to_string())
+    T::deserialize(require(value, "value")?).map_err(|error| error.to_string())
 }
 
 impl From<Argument> for ValueFields {

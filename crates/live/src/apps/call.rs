@@ -1,10 +1,10 @@
-//! Calls a named statement over HTTP.
+//! Lets an app's end user call a *named statement*, which is SQL that the developer has stored in the database.
 //!
-//! A GET is a watched query at the receiving node. A POST is a transaction at the leader, because a stale copy could fail a
-//! `require`. Either starts over if its definition turns out to be outdated.
+//! A GET reads at the receiving node, through its cache of query results. A POST runs as a transaction at the leader, so that its
+//! `require` checks never see stale data. Both are retried if the cached definition of the statement turns out to be outdated.
 //!
-//! Trap: the retry of a committed write must succeed, even if a migration has removed its statement or changed its arguments. So a
-//! write with a request id is refused only after a lookup in the request table.
+//! The retry of a committed write must succeed, even if a migration has since removed or changed the statement. So before refusing a
+//! write, the node checks whether its request id has already committed.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -106,14 +106,14 @@ pub(crate) async fn run(
     with_claims(&app, failure::answer(gateway, caller, &head, work).await)
 }
 
-/// Adds a header that lists the claims the app reads. A client needs them most when its token has expired.
+/// Adds a header that lists which token claims the app reads. It is also sent with errors, such as an expired token.
 fn with_claims(app: &App, mut response: Response) -> Response {
     let claims = HeaderValue::from_str(&app.claims_json).expect("printable ASCII");
     response.headers_mut().insert(CLAIMS, claims);
     response
 }
 
-/// Returns the arguments of a GET, and sets its contract.
+/// Returns the arguments in a GET's URL, and sets the read consistency in `options` from its `after` parameter.
 fn read_url(head: &Parts, options: &mut RequestOptions) -> Result<Bytes, Failure> {
     /// Unknown parameters are rejected, because a misspelt `after` would silently return stale data.
     #[derive(Deserialize)]
@@ -152,13 +152,13 @@ struct ChargeGuard<'u> {
     begun: Instant,
     sql_time: Duration,
     /// Charge the full time limit, because a write keeps running after its client disconnects.
-    may_run_on: bool,
+    may_still_run: bool,
 }
 
 impl Drop for ChargeGuard<'_> {
     fn drop(&mut self) {
         if let Some(account) = self.account {
-            let at_least = if self.may_run_on {
+            let at_least = if self.may_still_run {
                 self.sql_time
             } else {
                 Duration::ZERO
@@ -215,7 +215,7 @@ impl Routable for Call<'_> {
                 account: Some(&user.account),
                 begun: Instant::now(),
                 sql_time: definitions::sql_time(gateway, user),
-                may_run_on: self.is_post,
+                may_still_run: self.is_post,
             };
             let tried = match bound {
                 BoundCall::Read(statement) => self.read(database, &known, statement, options).await,
@@ -223,7 +223,7 @@ impl Routable for Call<'_> {
                     Box::pin(self.write(database, transaction, options)).await
                 }
             };
-            unfinished.may_run_on = false;
+            unfinished.may_still_run = false;
             unfinished
                 .account
                 .take_if(|_| !tried.as_ref().is_err_and(is_statement_error));
@@ -231,7 +231,7 @@ impl Routable for Call<'_> {
                 return tried;
             }
         }
-        Err(definitions::keeps_changing())
+        Err(definitions::unstable_error())
     }
 
     fn outgoing(&self, id: Option<RequestId>, _: &RequestOptions) -> Outgoing<'_> {

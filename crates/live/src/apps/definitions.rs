@@ -1,7 +1,8 @@
-//! Looks up the definition of a named statement in a database's view of definitions.
+//! Looks up and caches the SQL of named statements, which each database stores in a view.
 //!
-//! The last definition found for an app and a name is cached as a guess for all of the app's databases. A wrong guess fails its
-//! precondition, and only costs a retry. A call must never be refused on the basis of a guess.
+//! The cache is keyed by app and statement name, so an entry is only a guess for any one of the app's databases. Each call first
+//! checks a precondition: that its database has the same definition. If not, it looks the definition up and retries. A call must
+//! never be refused based on the cached definition alone.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -39,16 +40,15 @@ pub(super) enum Lookup {
 }
 
 #[derive(Default)]
-pub(super) struct Definitions(RwLock<Guesses>);
+pub(super) struct Definitions(RwLock<DefinitionCache>);
 
 #[derive(Default)]
-struct Guesses {
+struct DefinitionCache {
     /// The keys are the app, and then the name.
     all: HashMap<String, HashMap<String, Arc<Prepared>, RandomState>, RandomState>,
     /// The total size of the source text added since the cache was last cleared.
     bytes: usize,
-    /// Sources already warned about. Databases with different definitions keep replacing each other's cache entry, which would repeat
-    /// the warning.
+    /// The definitions that were already warned about, so that reloading one does not repeat the warning.
     warned_of: HashSet<String, RandomState>,
 }
 
@@ -57,7 +57,7 @@ impl Definitions {
         self.0.read().all.get(&user.app.name)?.get(name).cloned()
     }
 
-    /// Warns once about a `require` that cannot fail. The definition is already deployed, so it still runs.
+    /// Logs a warning, once per definition, if one of its `-- require:` checks can never fail.
     fn warn_of_guard(&self, user: &User, database: DatabaseId, definition: &Definition) {
         let flaw = GuardFlaw::AlwaysReturnsRow;
         let step = definition
@@ -75,7 +75,7 @@ impl Definitions {
     fn keep(&self, user: &User, known: &Arc<Prepared>) {
         let mut guesses = self.0.write();
         if guesses.bytes >= SOURCE_BYTES_MAX {
-            *guesses = Guesses::default();
+            *guesses = DefinitionCache::default();
         }
         guesses.bytes += known.definition.source.len();
         let of_app = guesses.all.entry(user.app.name.clone()).or_default();
@@ -83,7 +83,7 @@ impl Definitions {
     }
 }
 
-/// Reads the definition in a state that meets the contract of `options`.
+/// Reads a named statement's definition from the database, with the read consistency of `options`.
 pub(super) async fn look_up(
     gateway: &LiveGateway,
     user: &User,
@@ -198,6 +198,6 @@ pub(super) fn sql_time(gateway: &LiveGateway, user: &User) -> Duration {
         .min(of_node.unwrap_or(Duration::MAX))
 }
 
-pub(super) fn keeps_changing() -> Failure {
+pub(super) fn unstable_error() -> Failure {
     Failure::unavailable("the statement keeps changing; nothing happened, try again")
 }

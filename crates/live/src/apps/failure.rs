@@ -19,7 +19,7 @@ use tracing::warn;
 
 use crate::api::LiveGateway;
 
-const LOG_PAUSE_MS: u64 = 100;
+const LOG_INTERVAL_MS: u64 = 100;
 /// Logged errors are truncated to this length, because SQLite's message may quote a user's arguments.
 const LOG_CHARS_MAX: usize = 300;
 
@@ -35,7 +35,7 @@ pub(crate) fn no_token() -> Failure {
 }
 
 /// Redacts a failure for an end user. Idempotent.
-pub(crate) fn for_user(gateway: &LiveGateway, failure: Failure) -> Failure {
+pub(crate) fn redact(gateway: &LiveGateway, failure: Failure) -> Failure {
     use FailureKind::*;
 
     let message = match failure.kind {
@@ -138,7 +138,7 @@ fn respond(gateway: &LiveGateway, head: &Parts, failure: &Failure) -> Response {
     } else {
         failure.kind.name()
     };
-    let message = for_user(gateway, failure.clone()).message;
+    let message = redact(gateway, failure.clone()).message;
     let mut error = json!({ "code": failure.kind.code(), "message": message, "kind": kind, "request": request });
     if let Some(reason) = reason {
         error["reason"] = reason.into();
@@ -153,7 +153,7 @@ fn respond(gateway: &LiveGateway, head: &Parts, failure: &Failure) -> Response {
 
 impl LogLimit {
     fn admits(&self, now_ms: u64) -> bool {
-        let next = |last: u64| (last.abs_diff(now_ms) >= LOG_PAUSE_MS).then_some(now_ms);
+        let next = |last: u64| (last.abs_diff(now_ms) >= LOG_INTERVAL_MS).then_some(now_ms);
         self.0
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok()

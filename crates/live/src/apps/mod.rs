@@ -1,7 +1,7 @@
-//! The routes of apps, by which end users reach a database. `tidemark_apps` has the steps of a call.
+//! The routes by which an app's end users run predefined (named) SQL statements. See `tidemark_apps` for an overview.
 //!
-//! A request becomes a [`UserRequest`] when its token is verified and its user's account has admitted it. From then on it is routed like
-//! any other, with the right to write one database. A node that receives a forwarded request verifies and counts it again.
+//! A request becomes a [`UserRequest`] when its token is verified and the user is within the rate limits. From then on it is routed
+//! like any other, with permission to write one database. A node that receives a forwarded request verifies and counts it again.
 //!
 //! | module | holds |
 //! |---|---|
@@ -127,7 +127,7 @@ impl UserRequest {
     ) -> Caller<'g> {
         gateway
             .caller_of(route, &self.credential)
-            .entered_at(gateway.entry_region(head))
+            .with_entry_region(gateway.entry_region(head))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Resolves the named statements that a user watches to the queries that the node runs.
+//! Live queries for an app's end users, who subscribe to statements by name. This module translates each name to its SQL.
 //!
-//! When a migration changes a definition, its precondition fails and ends the node's watch. This wrapper then looks the name up and
-//! watches again, with the client's ETag. It polls no updates meanwhile, and the node withholds them until the new watch has a
-//! result. So the client only sees new rows, and no update presents the result of an outdated definition as current.
+//! A migration can change a statement's SQL, which ends the node's watch of it. `NamedQueries` then looks the name up again and
+//! restarts the watch, with the client's last ETag. No updates are sent until the new watch has a result. So the client sees no
+//! error, and never gets a result of the old SQL as current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl NamedQueries {
             payer: Some(self.user.account.clone()),
             after,
             every: known.definition.every,
-            // Reruns after writes already have a CPU limit. A wall-clock limit would end the watch on a short stall.
+            // Apply the user's time limit only to periodic queries. Others have a CPU limit, which a brief stall cannot trip.
             run_max: match known.definition.every {
                 Some(_) => Some(definitions::sql_time(&self.gateway, &self.user)),
                 None => named.run_max,
@@ -188,7 +188,7 @@ impl Subscription for NamedQueries {
                         .expect("the node has only these watches");
                     named.tries += 1;
                     if named.tries >= TRIES_MAX {
-                        return self.refuse(id, definitions::keeps_changing());
+                        return self.refuse(id, definitions::unstable_error());
                     }
                     self.unknown.insert(id);
                 }

@@ -34,7 +34,7 @@ impl VerifiedTokens {
         token: &str,
         now_ms: u64,
     ) -> Result<Credential, Failure> {
-        if let Some(known) = self.known(app, token, now_ms) {
+        if let Some(known) = self.get_cached(app, token, now_ms) {
             return Ok(known);
         }
         let credential = Credential::of_user(token, Box::pin(app.verify(token, now_ms)).await?);
@@ -51,7 +51,7 @@ impl VerifiedTokens {
         Ok(credential)
     }
 
-    fn known(&self, app: &Arc<App>, token: &str, now_ms: u64) -> Option<Credential> {
+    fn get_cached(&self, app: &Arc<App>, token: &str, now_ms: u64) -> Option<Credential> {
         let table = self.0.read();
         let credential = table.new.get(token).or_else(|| table.old.get(token))?;
         let user = credential.user()?;

@@ -1,7 +1,8 @@
 //! Bounds the memory of the large messages that subscribers have not received yet.
 //!
-//! A connection sends such a message in small pieces, so its own buffers stay small. When the backlog is full, it drops its oldest
-//! messages. Their connections are cut, and the clients resume. So slow clients hold up no others.
+//! A connection sends such a message in small pieces, so its own buffers stay small. Meanwhile the message stays in the backlog,
+//! which all connections share. A full backlog evicts its oldest messages and closes their connections, so slow clients cannot block
+//! others. Those clients reconnect and resume.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -22,13 +22,15 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::message::{Message, Messages};
-use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
+use super::response::{
+    Framing, last_event_id, make_retryable, mark_long_lived, refusal, stream_response,
+};
 use super::search::{AnySource, OpenSource, Search, local_source_ended};
 use super::tokens::{Registration, Throttle};
 use crate::api::{LiveGateway, Shared};
 
-/// A relayed stream pauses this long at most, to see whether this node can take it over.
-const RETURN_WAIT: Duration = Duration::from_millis(500);
+/// The timeout for an attempt to serve a relayed stream locally. The stream is paused meanwhile.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
@@ -48,21 +50,21 @@ pub(crate) async fn changes(gateway: Shared, path: NamePath, request: Request) -
             Ok(source) => consumer.source = Some(source),
             Err(redirect) => return Ok(redirect),
         }
-        let (uuid, is_for_node) = (consumer.search.uuid, consumer.search.is_for_node);
-        let framing = match is_for_node {
-            true => Framing::Sealed,
+        let (uuid, serves_relay) = (consumer.search.uuid, consumer.search.serves_relay);
+        let framing = match serves_relay {
+            true => Framing::LinesWithCrc,
             false => Framing::accepted(&head.headers).unwrap_or(Framing::Lines),
         };
-        let response = streaming(
+        let response = stream_response(
             gateway.backlog.clone(),
             consumer.into_messages(),
             framing,
-            unwraps && !is_for_node,
+            unwraps && !serves_relay,
         );
-        Ok(stay_open(response, permit, uuid))
+        Ok(mark_long_lived(response, permit, uuid))
     };
     let mut response = gateway.answer_as(refusal, caller, &head, work).await;
-    invite_retry(&head.headers, &mut response);
+    make_retryable(&head.headers, &mut response);
     response
 }
 
@@ -88,7 +90,7 @@ struct StreamSpec {
     /// The client's request. Its `since` advances with each message sent.
     request: ChangesRequest,
     /// The bookmark from which this node can serve the stream itself instead of relaying it.
-    returns_at: Arc<Mutex<Option<Bookmark>>>,
+    local_from: Arc<Mutex<Option<Bookmark>>>,
 }
 
 impl OpenSource for StreamSpec {
@@ -107,7 +109,7 @@ impl OpenSource for StreamSpec {
         Ok(match changes.open(database, self.request.clone()).await? {
             OpenOutcome::Stream(stream) => Some(stream),
             OpenOutcome::Forward(forward) => {
-                *self.returns_at.lock() = forward.until;
+                *self.local_from.lock() = forward.until;
                 None
             }
         })
@@ -126,12 +128,12 @@ pub(super) struct Consumer {
     source: Option<AnySource<Box<dyn ChangeStream>>>,
     search: Search<StreamSpec>,
     registration: Registration,
-    alarm: Arc<Notify>,
+    end_signal: Arc<Notify>,
     throttle: Throttle,
 }
 
 impl Consumer {
-    /// The token's right to the database is checked with each search for a source.
+    /// Does not check access to the database: that happens each time the stream connects to a source.
     pub(super) fn new(
         gateway: &Arc<LiveGateway>,
         database: String,
@@ -140,16 +142,16 @@ impl Consumer {
     ) -> Result<Box<Self>, Failure> {
         gateway.guard.check_changes(&credential)?;
         request.validate()?;
-        let (alarm, returns_at) = Default::default();
+        let (end_signal, local_from) = Default::default();
         Ok(Box::new(Self {
             spec: StreamSpec {
                 request,
-                returns_at,
+                local_from,
             },
             source: None,
-            registration: Registration::new(gateway, credential, &database, &alarm)?,
+            registration: Registration::new(gateway, credential, &database, &end_signal)?,
             search: Search::new(gateway, database),
-            alarm,
+            end_signal,
             throttle: Throttle::default(),
         }))
     }
@@ -163,12 +165,12 @@ impl Consumer {
     }
 
     async fn next(&mut self) -> Result<Message, Failure> {
-        let alarm = Arc::clone(&self.alarm);
+        let end_signal = Arc::clone(&self.end_signal);
         loop {
             self.registration.check()?;
             let message = tokio::select! {
                 biased;
-                () = alarm.notified() => None,
+                () = end_signal.notified() => None,
                 message = self.step() => message?,
             };
             let Some(message) = message else { continue };
@@ -185,7 +187,7 @@ impl Consumer {
         self.throttle.wait().await?;
         if let Some(database) = self.should_try_local()
             && let Ok(Some(message)) =
-                Box::pin(timeout(RETURN_WAIT, self.take_over(database))).await
+                Box::pin(timeout(TAKEOVER_TIMEOUT, self.take_over(database))).await
         {
             return Ok(Some(message));
         }
@@ -212,7 +214,7 @@ impl Consumer {
         };
         received.or_else(|failure| {
             let was_here = matches!(self.source.take(), Some(AnySource::Here(_)));
-            self.search.source_lost(failure, was_here).map(|()| None)
+            self.search.on_source_lost(failure, was_here).map(|()| None)
         })
     }
 
@@ -232,7 +234,7 @@ impl Consumer {
             Item::Stale(reason) => Ok(Message::Stale(reason)),
             Item::End(cursor) => Ok(Message::End(cursor)),
             Item::Forward(forward) => {
-                *self.spec.returns_at.lock() = forward.until;
+                *self.spec.local_from.lock() = forward.until;
                 Err(local_source_ended())
             }
         }
@@ -250,7 +252,7 @@ impl Consumer {
         }
         let reached = self
             .spec
-            .returns_at
+            .local_from
             .lock()
             .take_if(|at| cursor.has_reached(at));
         self.search.should_try_local(reached.is_some())

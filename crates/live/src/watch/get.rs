@@ -1,12 +1,10 @@
 //! Serves queries over GET, so that HTTP caches can store the results.
 //!
-//! The node's watched queries have the answer and its ETag. This module checks the token, routes the request like any
-//! other read, and tells caches what they may do ([`cache_control`]).
+//! This module checks the token, routes the read, and sets [`cache_control`]. The result and its ETag come from the node's cache of
+//! query results. The ETag is weak, because it is the same for every compression.
 //!
-//! Trap: a shared cache keys only on the URL. So a response is public only if the URL alone determines and authorizes it. Otherwise
-//! one client could choose by a header what all others get.
-//!
-//! The ETag is weak: it names the rows, however they are compressed.
+//! Shared caches key on the URL alone. So a response is `public` only if the token is in the URL and no request header affects the
+//! result. Otherwise one client could poison the cache for all others.
 
 mod cache_control;
 mod parameters;
@@ -43,11 +41,11 @@ use self::parameters::{Parameters, Query};
 use super::tokens::check_restrictions;
 use crate::api::{LiveGateway, Shared};
 
-/// Carries `Cache-Control` between nodes. Any client can imitate a node's request, and that response must not be cached: it may be
-/// compressed in a way that only nodes decode.
+/// Carries the client's `Cache-Control` in a response to a forwarding node. That response is itself `no-store`: only nodes may be
+/// able to decode it, and a client could poison a CDN by imitating a node's request.
 const NODE_CACHE_CONTROL: HeaderName = HeaderName::from_static("tidemark-cache-control");
 /// How long a client should wait if this node cannot serve it at all.
-const RETRY_WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn query(gateway: Shared, path: NamePath, request: Request) -> Response {
     run(&gateway, paths::variables(path), request.into_parts().0).await
@@ -73,11 +71,11 @@ pub(crate) async fn run(
     let credential = match &mut query {
         Ok(query) => credential.for_query(&mut query.statement),
         // Safe without checking the query: the request only gets its parse error.
-        Err(_) => credential.for_its_database(),
+        Err(_) => credential.for_name_lookup(),
     };
     let caller = &gateway
         .caller_of(Route::CachedQuery, &credential)
-        .entered_at(gateway.entry_region(&head));
+        .with_entry_region(gateway.entry_region(&head));
     let work = async {
         let (database, query) = (database?, query?);
         paths::check_database(&database)?;
@@ -203,7 +201,7 @@ impl Get<'_> {
         response
     }
 
-    /// Rebuilds a past state from the history. That may cost seconds and show deleted rows, so it needs the right `read`.
+    /// Rebuilds a past state from the history. That may cost seconds and show deleted rows, so it needs the permission `read`.
     async fn read_past(
         &self,
         database: DatabaseId,
@@ -295,7 +293,7 @@ pub(crate) fn respond(head: &Parts, answer: ReadAnswer, control: CacheControl) -
         envelope::json(StatusCode::OK, json.into())
     };
     let headers = response.headers_mut();
-    headers.insert(ETAG, weak(etag));
+    headers.insert(ETAG, weak_etag(etag));
     headers.insert(CACHE_CONTROL, control.header());
     headers.insert(VARY, control.vary());
     envelope::note_bookmark(&mut response, &answer.bookmark);
@@ -308,12 +306,12 @@ fn client_has(head: &Parts, etag: ETag) -> bool {
     tags.any(|tag| tag == "*" || tag.parse() == Ok(etag))
 }
 
-fn weak(etag: ETag) -> HeaderValue {
+fn weak_etag(etag: ETag) -> HeaderValue {
     let mut text = [0; 36];
     write!(&mut text[..], "W/\"{etag}\"").expect("an ETag has 32 digits");
     HeaderValue::from_bytes(&text).expect("hex digits")
 }
 
 fn unavailable(text: &str) -> Failure {
-    Failure::unavailable(text).retry_after(RETRY_WAIT)
+    Failure::unavailable(text).retry_after(RETRY_DELAY)
 }

@@ -25,15 +25,17 @@ use tidemark_protocol::live::{ETag, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
 
-pub(crate) use self::socket::user::of_app;
-pub(super) use self::socket::user::parse as parse_of_user;
+pub(crate) use self::socket::user::open_user_socket;
+pub(super) use self::socket::user::parse as parse_user_message;
 use self::watches::Watches;
 use super::message::Message;
-use super::response::{Framing, invite_retry, last_event_id, refusal, stay_open, streaming};
+use super::response::{
+    Framing, last_event_id, make_retryable, mark_long_lived, refusal, stream_response,
+};
 use crate::api::{LiveGateway, Shared};
 
 /// The watch id in the messages of a single-query stream.
-const ONLY_ID: u64 = 1;
+const SINGLE_WATCH_ID: u64 = 1;
 
 pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
@@ -46,7 +48,7 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
         && gateway
             .recheck(&mut credential)
             .is_err_and(|it| it.kind == FailureKind::Unauthenticated);
-    let caller = &gateway.caller_of(Route::Live, &credential.clone().for_its_database());
+    let caller = &gateway.caller_of(Route::Live, &credential.clone().for_name_lookup());
     let work = begin(&gateway, caller, path, upgrade, &head, &credential);
     if awaits_token {
         let counted = gateway.metrics.begin(Route::Live);
@@ -56,7 +58,7 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
     }
 
     let mut response = gateway.answer_as(refusal, caller, &head, work).await;
-    invite_retry(&head.headers, &mut response);
+    make_retryable(&head.headers, &mut response);
     if credential.query().is_some() {
         cors::allow_any(&mut response);
     }
@@ -106,13 +108,13 @@ async fn begin(
     let database = watches.search.uuid;
     let response = match upgrade {
         Some(upgrade) => socket::upgrade(upgrade, watches, credential.clone(), None, None),
-        None => one_query(watches, head, &options).await?,
+        None => stream_one_query(watches, head, &options).await?,
     };
-    Ok(stay_open(response, permit, database))
+    Ok(mark_long_lived(response, permit, database))
 }
 
 /// Waits for the first message, so that a query which is refused gets an HTTP status.
-async fn one_query(
+async fn stream_one_query(
     watches: Box<Watches>,
     head: &Parts,
     options: &RequestOptions,
@@ -135,7 +137,7 @@ async fn one_query(
         return Err(failure);
     }
     let framing = Framing::accepted(&head.headers).unwrap_or(Framing::Events);
-    Ok(streaming(
+    Ok(stream_response(
         backlog,
         stream::iter(first).chain(messages).boxed(),
         framing,
@@ -165,7 +167,7 @@ pub(super) fn parameters(
     let params = params.map_err(|error| invalid_property("params", error))?;
     let resumed = last_event_id(&head.headers)?;
     let watch = url.sql.map(|sql| WatchMessage {
-        id: ONLY_ID,
+        id: SINGLE_WATCH_ID,
         sql,
         params,
         after: resumed.map(|it| it.bookmark).or(url.after),

@@ -1,12 +1,13 @@
-//! The routes that report data changes: the stream of rows, live queries, and reads that caches may keep.
+//! The routes of change streams ([`changes`]), live queries ([`live`]) and cacheable reads.
 //!
-//! A subscriber of [`changes`] or [`live`] keeps its connection across moves and elections, and while copies come and go:
+//! A subscriber gets its data from a *source*: this node's copy of the database, or a [`relay`] connection to the leader. An
+//! election, a move or an evicted copy can end the source, but the client's connection stays open:
 //!
-//! 1. [`tokens`] counts the subscriber against its token, and ends it when the token is no longer valid.
-//! 2. [`search`] finds its source: this node's copy, or a [`relay`] from the leader. A relayed request is not relayed again.
-//! 3. The subscriber polls the source whenever its client is ready for a message, and records how to resume after it.
-//! 4. When the source ends, it searches again. If that takes long, the client gets `stale`.
-//! 5. While it is relayed, it periodically tries to switch back to this node.
+//! 1. [`tokens`] registers the subscription, and ends it when its token becomes invalid.
+//! 2. [`search`] finds a source. Relays are never chained.
+//! 3. The source is polled whenever the client can take a message, and each message's position is saved for resuming.
+//! 4. When the source ends, the search runs again. If that takes long, the client gets a `stale` message.
+//! 5. A relayed subscription periodically tries to switch back to the local copy.
 
 pub(crate) mod backlog;
 pub(crate) mod changes;
@@ -37,10 +38,10 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         }
         Ok(_) | Err(_) => {}
     }
-    let _ = str::from_utf8(bytes).map(live::parse_of_user);
+    let _ = str::from_utf8(bytes).map(live::parse_user_message);
     let bytes = bytes::Bytes::copy_from_slice(bytes);
     let _ = (
-        relay::unseal(bytes.clone()),
+        relay::strip_crc(bytes.clone()),
         relay::parse(bytes, &mut false),
     );
 }

@@ -1,12 +1,10 @@
-//! The connection over which a node gets one subscriber's messages from the leader.
+//! A relay: the connection on which a node that cannot serve a subscriber locally gets its messages from the leader.
 //!
-//! It uses the routes of clients: JSON lines for changes, and a WebSocket for live queries. Between nodes, each line and each message
-//! ends with its CRC in eight hex digits, and the leader sends an empty one every [`KEEPALIVE_INTERVAL`]. Corruption and timeouts
-//! count as a lost source, so the subscriber continues after its last good message.
+//! It uses the same routes as clients. Between nodes, each message also ends with a CRC in eight hex digits, and the leader sends an
+//! empty one every [`KEEPALIVE_INTERVAL`]. After a bad CRC or a timeout, the node reconnects and resumes after the last good message.
 //!
-//! A `stale` message also counts as a lost source, because another node may lead by now. But a source that is stale from the start is
-//! the best that a search has just found. It is kept for one heartbeat, or all subscribers would keep reconnecting to a cell without
-//! a majority.
+//! It also reconnects when the leader reports its data as `stale`, since there may be a new leader. If the relay was stale from the
+//! start, it first waits for one heartbeat. Otherwise all subscribers would reconnect in a loop while the cell has no quorum.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -37,7 +35,7 @@ use super::message::Message;
 use crate::api::LiveGateway;
 
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a message from the leader. It must fit all results of a socket, or the largest row.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The size limit of a message to the leader, and of the send buffer. It must fit all watches of a socket.
@@ -110,7 +108,7 @@ impl Relay {
     /// Queues messages that the leader applies as one batch. [`Self::next`] sends them, and reports a failure.
     pub(super) fn send(&mut self, messages: &[ClientMessage]) {
         let mut bytes = serde_json::to_vec(messages).expect("messages are plain data");
-        seal(&mut bytes, 0);
+        append_crc(&mut bytes, 0);
         if let Link::Socket(socket) = &mut self.link
             && socket.start_send_unpin(Frame::binary(bytes)).is_err()
         {
@@ -120,13 +118,14 @@ impl Relay {
 
     /// Returns the next message, or `None` if it is not for the subscriber. It is cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Message>, Failure> {
-        let silent = |_| Failure::unavailable(format!("the leader was silent for {SILENCE_MAX:?}"));
+        let silent =
+            |_| Failure::unavailable(format!("the leader was silent for {IDLE_TIMEOUT:?}"));
         loop {
-            let read = timeout_at(self.received_at + SILENCE_MAX, self.link.read());
+            let read = timeout_at(self.received_at + IDLE_TIMEOUT, self.link.read());
             let sealed = read.await.map_err(silent)??;
             self.received_at = Instant::now();
             if let Some(sealed) = sealed {
-                return parse(unseal(sealed)?, &mut self.ends_if_stale);
+                return parse(strip_crc(sealed)?, &mut self.ends_if_stale);
             }
         }
     }
@@ -216,13 +215,13 @@ pub(super) fn parse(json: Bytes, ends_if_stale: &mut bool) -> Result<Option<Mess
 }
 
 /// Appends the CRC of the message that begins at `start`.
-pub(super) fn seal(bytes: &mut Vec<u8>, start: usize) {
+pub(super) fn append_crc(bytes: &mut Vec<u8>, start: usize) {
     let crc = crc_text(&bytes[start..]);
     bytes.extend_from_slice(crc.as_bytes());
 }
 
 /// Checks and removes the CRC.
-pub(super) fn unseal(mut bytes: Bytes) -> Result<Bytes, Failure> {
+pub(super) fn strip_crc(mut bytes: Bytes) -> Result<Bytes, Failure> {
     let crc = bytes.split_off(bytes.len().saturating_sub(CRC_DIGITS));
     if crc != crc_text(&bytes) {
         return Err(Failure::unavailable(

@@ -21,12 +21,12 @@ use tokio::time::{Instant, interval_at};
 
 use super::backlog::{Backlog, PIECE_BYTES, Pieces};
 use super::message::{Message, Messages};
-use super::relay::{KEEPALIVE_INTERVAL, seal};
+use super::relay::{KEEPALIVE_INTERVAL, append_crc};
 
 const EVENTS: &str = "text/event-stream";
 const LINES: &str = "application/x-ndjson";
 /// An `EventSource` that is refused waits at least this long before it tries again.
-const RETRY_WAIT_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// Ready messages are batched into one write, up to this size.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -35,7 +35,7 @@ pub(super) enum Framing {
     Events,
     Lines,
     /// JSON lines with a CRC each, for a node that relays them.
-    Sealed,
+    LinesWithCrc,
 }
 
 impl Framing {
@@ -61,7 +61,7 @@ impl Framing {
         out.extend_from_slice(json);
         match self {
             Self::Events => out.push(b'\n'),
-            Self::Sealed => seal(out, start),
+            Self::LinesWithCrc => append_crc(out, start),
             Self::Lines => {}
         }
         out.push(b'\n');
@@ -118,14 +118,14 @@ impl Framing {
 }
 
 /// Builds the response that streams `messages`. With `unwraps`, it sends bare Debezium rows.
-pub(super) fn streaming(
+pub(super) fn stream_response(
     backlog: Backlog,
     messages: Messages,
     framing: Framing,
     unwraps: bool,
 ) -> Response {
     let mut messages = Some(messages);
-    let mut keepalive = (framing == Framing::Sealed)
+    let mut keepalive = (framing == Framing::LinesWithCrc)
         .then(|| interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL));
     let write = if unwraps {
         Framing::write_unwrapped
@@ -172,7 +172,7 @@ pub(super) fn streaming(
         // A proxy that compresses or buffers would hold messages back.
         (CACHE_CONTROL, "no-store, no-transform"),
         (HeaderName::from_static("x-accel-buffering"), "no"),
-        // The connection has released its permit for queries, so it must not be reused.
+        // This connection no longer counts against the connection limit, so it must not be reused for queries.
         (CONNECTION, "close"),
     ];
     (headers, Body::from_stream(body)).into_response()
@@ -195,7 +195,7 @@ pub(super) fn refusal(failure: &Failure) -> Response {
 /// reconnects after the end of a stream, but gives up for good after any status other than 200.
 ///
 /// Returns whether it has changed the response.
-pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool {
+pub(crate) fn make_retryable(request: &HeaderMap, response: &mut Response) -> bool {
     let status = response.status();
     let is_transient = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
     if !is_transient || Framing::accepted(request) != Some(Framing::Events) {
@@ -204,7 +204,7 @@ pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool
     let Some(failure) = response.extensions_mut().remove::<Failure>() else {
         return false;
     };
-    let wait = failure.retry_after.unwrap_or_default().max(RETRY_WAIT_MIN);
+    let wait = failure.retry_after.unwrap_or_default().max(RETRY_DELAY_MIN);
     let mut out = format!("retry: {}\n", wait.as_millis()).into_bytes();
     // Repeat the cursor: by the SSE standard, an event without an id on a new connection resets the client's last id.
     let cursor = last_event_id(request).ok().flatten();
@@ -218,7 +218,7 @@ pub(crate) fn invite_retry(request: &HeaderMap, response: &mut Response) -> bool
 }
 
 /// Marks a response as one that stays open, and names its database.
-pub(super) fn stay_open(
+pub(super) fn mark_long_lived(
     mut response: Response,
     permit: SocketPermit,
     database: Option<DatabaseId>,

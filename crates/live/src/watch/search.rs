@@ -1,7 +1,7 @@
-//! Finds the source of a subscriber: this node's copy, or else the leader of the database.
+//! Finds where a subscriber's data comes from (its *source*): this node's copy of the database, or else the leader.
 //!
-//! Each attempt is routed like any read, so it follows elections and moves. The first source names the database's UUID, and all later
-//! attempts use that UUID. So a subscriber never continues in another database that has taken the name.
+//! Each attempt is routed like any read, so it follows elections and moves. After the first success, attempts use the database's UUID
+//! instead of its name, which could be reused for another database.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 /// The interval of further `stale` messages, the same as that of heartbeats.
 const STALE_INTERVAL: Duration = Duration::from_secs(15);
 /// The minimum interval between attempts to switch a relayed subscriber back to this node.
-const RETURN_INTERVAL: Duration = Duration::from_secs(2);
+const TRY_LOCAL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How to open a kind of subscription, either at this node or through another.
 pub(super) trait OpenSource: Send + Sync + 'static {
@@ -68,7 +68,7 @@ enum Routed<L> {
     Answer(Response),
 }
 
-type Try<L> = BoxFuture<'static, Result<(DatabaseId, AnySource<L>), Failure>>;
+type OpenFuture<L> = BoxFuture<'static, Result<(DatabaseId, AnySource<L>), Failure>>;
 
 /// One subscriber's database, and its search for a source whenever it has none.
 pub(super) struct Search<O: OpenSource> {
@@ -77,7 +77,7 @@ pub(super) struct Search<O: OpenSource> {
     name: String,
     pub(super) uuid: Option<DatabaseId>,
     /// The subscriber is another node, which does all further searching itself.
-    pub(super) is_for_node: bool,
+    pub(super) serves_relay: bool,
     /// The region of the forwarding node, if the subscriber is one.
     entry: Option<Region>,
     /// When the source was found, or a switch back to this node was last attempted.
@@ -86,7 +86,7 @@ pub(super) struct Search<O: OpenSource> {
     works_since: Option<Instant>,
     /// The retry state. It persists across sources that fail at once, so they neither cause a busy loop nor hide the outage.
     outage: Option<Box<Outage>>,
-    running: Option<Try<O::Local>>,
+    running: Option<OpenFuture<O::Local>>,
 }
 
 struct Outage {
@@ -103,7 +103,7 @@ impl<O: OpenSource> Search<O> {
             gateway: Arc::clone(gateway),
             name,
             uuid: None,
-            is_for_node: false,
+            serves_relay: false,
             entry: None,
             tried_at: Instant::now(),
             works_since: None,
@@ -138,7 +138,7 @@ impl<O: OpenSource> Search<O> {
         head: &Parts,
     ) -> Result<Result<AnySource<O::Local>, Response>, Failure> {
         let options = RequestOptions::read(&head.headers)?;
-        self.is_for_node = options.forwarded;
+        self.serves_relay = options.forwarded;
         self.entry = self.gateway.entry_region(head);
         let mut opening = OpenAttempt::new(&self.gateway, caller, &self.name, spec, credential)?;
         // Report a timeout as unavailable, since clients do not retry a 408.
@@ -149,7 +149,7 @@ impl<O: OpenSource> Search<O> {
             failure
         };
         match opening.route(&options).await.map_err(late)? {
-            Routed::Answer(redirect) if self.is_for_node => Ok(Err(redirect)),
+            Routed::Answer(redirect) if self.serves_relay => Ok(Err(redirect)),
             routed @ (Routed::Here(..) | Routed::Answer(_)) => {
                 let (uuid, found) = routed.accept(&self.gateway, &options).await.map_err(late)?;
                 self.uuid = Some(uuid);
@@ -200,8 +200,8 @@ impl<O: OpenSource> Search<O> {
         }
     }
 
-    /// Turns "forbidden" into "no such database" if the token has worked before: apart from a suspension, a grant by name only stops
-    /// matching when the database is gone.
+    /// Reports "forbidden" as "no such database" if the subscription has worked before. A token that grants access by name stops
+    /// matching once the database is deleted. Errors for a suspension are kept.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match self.uuid {
             Some(_) if failure.kind == FailureKind::Forbidden && !is_suspension(&failure) => {
@@ -220,16 +220,20 @@ impl<O: OpenSource> Search<O> {
     pub(super) fn note_message(&mut self) {
         let since = *self.works_since.get_or_insert_with(Instant::now);
         if let Some(outage) = &mut self.outage {
-            // The client no longer considers itself stale, so a new outage must be reported after `STALE_AFTER`.
+            // This message clears the client's stale flag, so another failure must send `stale` again within `STALE_AFTER`.
             outage.stale_at = outage.stale_at.min(since + STALE_AFTER);
         }
     }
 
-    /// Notes that the source has ended. Returns its failure unless another source may do better.
-    pub(super) fn source_lost(&mut self, failure: Failure, was_here: bool) -> Result<(), Failure> {
+    /// Records that the source has failed. Returns `Ok` if another source should be tried, and otherwise the failure.
+    pub(super) fn on_source_lost(
+        &mut self,
+        failure: Failure,
+        was_here: bool,
+    ) -> Result<(), Failure> {
         use FailureKind::{Damaged, NoDatabase, Unauthenticated, Unavailable};
         // `NoDatabase` may mean a move, and `Unauthenticated` that a relay used an ended watch's token. Retry both.
-        if self.is_for_node
+        if self.serves_relay
             || !matches!(
                 failure.kind,
                 Unavailable | Damaged | NoDatabase | Unauthenticated
@@ -252,7 +256,7 @@ impl<O: OpenSource> Search<O> {
 
     /// Returns the database if a relayed subscriber should try this node now. A replica without a copy records a read miss.
     pub(super) fn should_try_local(&mut self, is_due: bool) -> Option<DatabaseId> {
-        if !is_due && self.tried_at.elapsed() < RETURN_INTERVAL {
+        if !is_due && self.tried_at.elapsed() < TRY_LOCAL_INTERVAL {
             return None;
         }
         self.tried_at = Instant::now();
@@ -297,7 +301,7 @@ async fn try_once<O: OpenSource>(
     let mut opening = OpenAttempt::new(&gateway, caller, &database, &spec, &credential)?;
     opening.skips_copy = skips_copy;
     caller.check_token()?;
-    // Create the database on first use, as a socket's token may arrive in a message. A known UUID means it has existed.
+    // Create a missing database from the token's template here, since a socket's token may arrive after the upgrade.
     if caller.template().is_some() && database.parse::<DatabaseId>().is_err() {
         tidemark_gateway::templates::on_first_use(&gateway, caller, &opening.head).await?;
     }

@@ -1,7 +1,7 @@
 //! Counts the subscriptions of each token, and ends them when the token is no longer valid or their database is suspended.
 //!
-//! One task checks each token twice a second, however many subscribers share it. It runs only while there are any. It also
-//! ends all subscriptions when the server stops. End users have too many tokens for that, so their sockets check their own.
+//! While any subscriptions exist, one background task checks each distinct token twice a second. It also ends all subscriptions when
+//! the server stops. The tokens of apps' end users are too many for this task, so each of their sockets checks its own.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -31,7 +31,7 @@ struct Table {
     /// The key is the token's text. Clients without a token share the empty one.
     tokens: BTreeMap<Arc<str>, Arc<Token>>,
     last_number: u64,
-    is_checked: bool,
+    is_checker_running: bool,
 }
 
 struct Token {
@@ -43,7 +43,7 @@ struct Token {
 struct Subscription {
     /// The database's name or UUID.
     database: Box<str>,
-    alarm: Arc<Notify>,
+    end_signal: Arc<Notify>,
     failure: OnceLock<Failure>,
 }
 
@@ -65,19 +65,19 @@ enum Count {
 }
 
 impl Registration {
-    /// Fails if the token is not valid, or over a limit. `alarm` is notified when the subscription must end.
+    /// Fails if the token is not valid, or over a limit. `end_signal` is notified when the subscription must end.
     pub(super) fn new(
         gateway: &Arc<LiveGateway>,
         mut credential: Credential,
         database: &str,
-        alarm: &Arc<Notify>,
+        end_signal: &Arc<Notify>,
     ) -> Result<Self, Failure> {
         check(gateway, &mut credential)?;
         gateway.guard.count_sent(&credential.who(), 0)?;
         let text = Arc::<str>::from(credential.token().unwrap_or_default());
         let mut table = gateway.subscribed.0.lock();
-        if !std::mem::replace(&mut table.is_checked, true) {
-            tokio::spawn(check_all(Arc::clone(gateway)));
+        if !std::mem::replace(&mut table.is_checker_running, true) {
+            tokio::spawn(recheck_tokens(Arc::clone(gateway)));
         }
         table.last_number += 1;
         let number = table.last_number;
@@ -98,7 +98,7 @@ impl Registration {
         }
         let subscription = Arc::new(Subscription {
             database: database.into(),
-            alarm: Arc::clone(alarm),
+            end_signal: Arc::clone(end_signal),
             failure: OnceLock::new(),
         });
         subscriptions.insert(number, Arc::clone(&subscription));
@@ -158,7 +158,7 @@ pub(super) fn check_restrictions(
     let Some(database) = gateway.names.resolve(database) else {
         return Ok(());
     };
-    let caller = gateway.caller_of(Route::Live, &credential.clone().for_its_database());
+    let caller = gateway.caller_of(Route::Live, &credential.clone().for_name_lookup());
     caller.check_restrictions(database)
 }
 
@@ -176,12 +176,12 @@ fn end_refused(gateway: &LiveGateway, token: &Token, checked: &Result<(), Failur
         });
         if let Err(failure) = allowed {
             subscription.failure.get_or_init(|| failure.clone());
-            subscription.alarm.notify_one();
+            subscription.end_signal.notify_one();
         }
     }
 }
 
-async fn check_all(gateway: Arc<LiveGateway>) {
+async fn recheck_tokens(gateway: Arc<LiveGateway>) {
     let (table, closing) = (&gateway.subscribed.0, &gateway.sockets.closing);
     loop {
         let stops = closing
@@ -194,7 +194,7 @@ async fn check_all(gateway: Arc<LiveGateway>) {
                 .tokens
                 .retain(|_, it| !it.subscriptions.lock().is_empty());
             if table.tokens.is_empty() {
-                table.is_checked = false;
+                table.is_checker_running = false;
                 return;
             }
             table.tokens.values().cloned().collect()

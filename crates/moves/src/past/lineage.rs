@@ -1,7 +1,7 @@
-//! Follows a database forwards, from a past state to the present: through moves, and from each epoch into the next.
+//! Walks a database's history forwards for change streams, from a past state to the present, across moves and recoveries.
 //!
-//! A history also has states that the present does not build on: those that a recovery abandoned, the intermediate rounds of a move,
-//! and those of a former UUID. None of them is ever returned here.
+//! It returns only ancestors of the current state. That excludes states lost in a recovery, the intermediate copies of a move, and
+//! states from before an undeletion.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use tidemark_protocol::{
     Bookmark, CatalogueEntry, Epoch, Failure, FailureKind, Moment, Position, Seq, ShortBookmark,
 };
 
-use super::remote::StateElsewhere;
+use super::remote::RemotePastState;
 use super::stays::Predecessor;
 use super::{CellHistory, FoundState, Search};
 
 /// The lookup timeout. An unreachable cell must fail a change stream before its first heartbeat signals "no change".
-const LOOKUP_WAIT: Duration = Duration::from_secs(4);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The chain of states that led to a database's current state. Pass each failure through [`Lineage::explain`].
 #[derive(Debug)]
@@ -38,11 +38,11 @@ pub struct Lineage<'h> {
 pub enum Next {
     /// The state is the present one.
     Nothing,
-    /// The transactions of these blocks follow, up to that position at most.
+    /// The next transactions are in these archive blocks. Read no further than the given position.
     Blocks(BlockReader, Position),
     /// A recovery began a new epoch, in which the unchanged content has this position.
     Epoch(Position),
-    /// The first transaction of a large branch led here. The history has only the state.
+    /// The initial position of a large branch. The history has its pages, but no transaction that leads to it.
     FirstState(Position),
 }
 
@@ -56,7 +56,7 @@ impl<'h> Lineage<'h> {
     ) -> Self {
         Self {
             search: Search {
-                lookup_wait: LOOKUP_WAIT,
+                lookup_timeout: LOOKUP_TIMEOUT,
                 ..Search::new(history, Deadline::after(DEADLINE_MAX))
             },
             catalogue,
@@ -90,7 +90,7 @@ impl<'h> Lineage<'h> {
                     let time_ms = search.history.time_of(moment)?;
                     let mut stay = search.present(entry).await?;
                     while search.is_before(time_ms, &stay).await? {
-                        stay = match search.before(&stay).await? {
+                        stay = match search.predecessor(&stay).await? {
                             Predecessor::Stay(earlier) if earlier.uuid == entry.uuid => earlier,
                             Predecessor::Stay(_) => return Err(self.before_undeletion()),
                             Predecessor::Lost(failure) => return Err(failure),
@@ -107,7 +107,7 @@ impl<'h> Lineage<'h> {
         })
     }
 
-    /// Finds where the pages of a state are kept. Those of an epoch's last state are kept as the next epoch's first.
+    /// Finds the cell and position under which a state's pages are stored. An epoch's last state is stored as the next one's first.
     pub fn find(&mut self, mut at: Position) -> BoxFuture<'_, Result<FoundState, Failure>> {
         Box::pin(async move {
             while let Some(end) = self.epoch_end(at)? {
@@ -118,7 +118,7 @@ impl<'h> Lineage<'h> {
                     }
                     break;
                 }
-                at = first_of_next(end);
+                at = next_epoch_start(end);
             }
             self.locate(at).await
         })
@@ -134,7 +134,7 @@ impl<'h> Lineage<'h> {
     ) -> Result<PastPages, Failure> {
         let history = self.search.history;
         let archive = history.archive()?;
-        match self.here_or_elsewhere(found, own).await? {
+        match self.local_or_remote(found, own).await? {
             Ok(pages) => Ok(pages),
             Err(remote) => {
                 let pages = archive.remote_pages(&remote, present).await;
@@ -149,7 +149,9 @@ impl<'h> Lineage<'h> {
             let until = match self.epoch_end(after)? {
                 None if after == self.present => return Ok(Next::Nothing),
                 None => self.present,
-                Some(end) if after == end.position => return Ok(Next::Epoch(first_of_next(end))),
+                Some(end) if after == end.position => {
+                    return Ok(Next::Epoch(next_epoch_start(end)));
+                }
                 Some(end) => end.position,
             };
             let found = self.locate(after).await?;
@@ -203,7 +205,7 @@ impl<'h> Lineage<'h> {
             .await
             .ok()?
             .filter(|it| it.last.reached(&self.present))?;
-        Some(arrival.within(newest.restorable?))
+        Some(arrival.clamp_to_arrival(newest.restorable?))
     }
 
     /// Returns where a recovery ended the epoch of a state, or `None` for the present epoch. Fails for a state beyond the end.
@@ -244,7 +246,7 @@ impl<'h> Lineage<'h> {
         let archive = history.archive()?;
         let explain = |error| history.explain_next(found, error);
         let own = async { archive.blocks(id, after).await.map_err(explain) };
-        match self.here_or_elsewhere(found, own).await? {
+        match self.local_or_remote(found, own).await? {
             Ok(blocks) => Ok(blocks),
             Err(remote) => {
                 let blocks = archive.download_blocks(id, after, |offset| remote.blocks(offset));
@@ -254,17 +256,17 @@ impl<'h> Lineage<'h> {
     }
 
     /// Runs `own` if the state is in this cell's history. Otherwise, or if that fails, the inner `Err` is the remote source.
-    async fn here_or_elsewhere<T>(
+    async fn local_or_remote<T>(
         &self,
         found: &FoundState,
         own: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<Result<T, StateElsewhere>, Failure> {
+    ) -> Result<Result<T, RemotePastState>, Failure> {
         let search = &self.search;
         if found.stay.cell != search.own {
             search.check_not_removed(&found.stay)?;
-            return Ok(Err(StateElsewhere::at_any_voter(search, found.clone())));
+            return Ok(Err(RemotePastState::at_any_voter(search, found.clone())));
         }
-        let members = |failure| StateElsewhere::at_members(search, found.clone(), failure);
+        let members = |failure| RemotePastState::at_members(search, found.clone(), failure);
         Ok(own.await.map_err(members))
     }
 
@@ -289,7 +291,7 @@ impl<'h> Lineage<'h> {
 }
 
 /// Returns the first position of the epoch that followed. The empty database enters it with the sequence number 1.
-fn first_of_next(end: EpochEnd) -> Position {
+fn next_epoch_start(end: EpochEnd) -> Position {
     Position {
         epoch: end.next,
         seq: end.position.seq.max(Seq(1)),

@@ -1,7 +1,7 @@
-//! Asks the other members of this cell for what this voter's history lacks: `POST /tidemark/v1/cell/past/member`.
+//! Reads history that this voter lacks from the other voters of its cell: `POST /tidemark/v1/cell/past/member`.
 //!
-//! A voter fetches what it has missed in the background. This covers the time until then, and what it cannot fetch: its
-//! recording is paused, its files are damaged, or it keeps less than the others.
+//! A voter may lack history because it has not backfilled a gap yet, its recording is paused, its files are corrupt, or its retention
+//! is shorter than the others'.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::remote::PastRequest;
 
 pub(super) const MEMBER_PATH: &str = "/tidemark/v1/cell/past/member";
 /// The timeout for probing whether a member has the data. It is short, because other members are tried afterwards.
-const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The other members of the cell, as a fallback after a read of this voter's own history has failed.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Members {
             return Err(failure);
         };
         for peer in &self.peers {
-            let probed = peer.post(MEMBER_PATH, probe.encode(), PROBE_WAIT).await;
+            let probed = peer.post(MEMBER_PATH, probe.encode(), PROBE_TIMEOUT).await;
             let may_have_it = probed.is_ok() || self.may_have_more;
             let answer = match probed {
                 Ok(_) => peer.post(MEMBER_PATH, question.encode(), limit).await,

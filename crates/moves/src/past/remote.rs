@@ -31,9 +31,9 @@ use super::{CellHistory, FoundState, Search, Stay};
 
 pub(super) const PAST_PATH: &str = "/tidemark/v1/cell/past";
 /// The timeout of a cheap request. It outlasts an election.
-pub(super) const LOOKUP_WAIT: Duration = Duration::from_secs(8);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout for one chunk of archive blocks. It expires before a change consumer assumes a lost connection.
-const PIECE_WAIT: Duration = Duration::from_secs(20);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of a rebuild grows by a second for this many pages.
 const PAGES_PER_SECOND_MIN: u32 = 2048;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -103,7 +103,9 @@ impl Search<'_> {
         self.check_not_removed(stay)?;
         let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
         let answer = directory.call(stay.cell, PAST_PATH, &question, deadline);
-        answer.await.map_err(|failure| in_cell(stay, &failure))
+        answer
+            .await
+            .map_err(|failure| with_cell_context(stay, &failure))
     }
 
     /// Returns a deadline that ends before the client's, so that the error can name the unreachable cell.
@@ -115,14 +117,14 @@ impl Search<'_> {
         let limit = if is_list {
             DEADLINE_MAX
         } else {
-            self.lookup_wait
+            self.lookup_timeout
         };
         Deadline::after(limit.min(self.deadline.remaining() / 4 * 3))
     }
 }
 
 /// Adds to a failure why another cell was asked.
-fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
+fn with_cell_context(stay: &Stay, failure: &Failure) -> Failure {
     let Stay { uuid, cell, .. } = stay;
     let text = format!("that part of the history of database {uuid} is in cell {cell}: {failure}");
     match failure_texts::is_malformed_history_request(failure) {
@@ -132,7 +134,7 @@ fn in_cell(stay: &Stay, failure: &Failure) -> Failure {
 }
 
 /// Rewords the error from a cell whose version does not support the request.
-pub(super) fn unless_too_old(cell: CellId, failure: Failure) -> Failure {
+pub(super) fn explain_unsupported(cell: CellId, failure: Failure) -> Failure {
     match failure_texts::is_malformed_history_request(&failure) {
         true => Failure::bad_request(format!(
             "cell {cell} runs a version before 0.3.0: upgrade it"
@@ -142,11 +144,11 @@ pub(super) fn unless_too_old(cell: CellId, failure: Failure) -> Failure {
 }
 
 /// A state that another voter rebuilds and sends.
-pub(super) struct StateElsewhere {
+pub(super) struct RemotePastState {
     directory: Arc<Directory>,
     state: FoundState,
-    first_wait: Duration,
-    asked: Responder,
+    probe_timeout: Duration,
+    responder: Responder,
 }
 
 enum Responder {
@@ -158,27 +160,27 @@ enum Responder {
     Members(Members),
 }
 
-impl StateElsewhere {
+impl RemotePastState {
     pub(super) fn new(search: &Search<'_>, state: FoundState) -> Self {
         Self {
             directory: Arc::clone(search.history.directory()),
-            first_wait: search.deadline_for(&PastRequest::Size(state.clone())).limit,
+            probe_timeout: search.deadline_for(&PastRequest::Size(state.clone())).limit,
             state,
-            asked: Responder::Leader,
+            responder: Responder::Leader,
         }
     }
 
     pub(super) fn at_any_voter(search: &Search<'_>, state: FoundState) -> Self {
         Self {
-            asked: Responder::AnyVoter,
+            responder: Responder::AnyVoter,
             ..Self::new(search, state)
         }
     }
 
     pub(super) fn at_members(search: &Search<'_>, state: FoundState, own: Failure) -> Self {
         Self {
-            asked: Responder::Members(Members::new(search.history, own)),
-            first_wait: LOOKUP_WAIT,
+            responder: Responder::Members(Members::new(search.history, own)),
+            probe_timeout: LOOKUP_TIMEOUT,
             ..Self::new(search, state)
         }
     }
@@ -186,11 +188,12 @@ impl StateElsewhere {
     /// Downloads a chunk of the archive blocks that follow the state.
     pub(super) async fn blocks(&self, offset: u64) -> Result<Bytes, Failure> {
         let question = PastRequest::Blocks(self.state.clone(), offset);
-        if let (Responder::AnyVoter, 0, Some(probe)) = (&self.asked, offset, question.probe()) {
-            // Probe first, to fail fast if the cell is unreachable. Otherwise the consumer would get a heartbeat.
-            self.download(probe, 0, self.first_wait).await?;
+        if let (Responder::AnyVoter, 0, Some(probe)) = (&self.responder, offset, question.probe()) {
+            // Probe first, so that an unreachable cell fails the change stream before its heartbeat signals "no change".
+            self.download(probe, 0, self.probe_timeout).await?;
         }
-        self.download(question, ANSWER_BYTES_MAX, PIECE_WAIT).await
+        self.download(question, ANSWER_BYTES_MAX, CHUNK_TIMEOUT)
+            .await
     }
 
     /// Sends a request, and returns the response body. No CRC is needed: the archive checks the hashes against the position, and each
@@ -202,7 +205,7 @@ impl StateElsewhere {
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let (stay, deadline) = (&self.state.stay, Deadline::after(limit));
-        let body = match &self.asked {
+        let body = match &self.responder {
             Responder::Leader => question.encode(),
             Responder::AnyVoter => PastRequest::AnyVoter(Box::new(question)).encode(),
             Responder::Members(members) => return members.ask(&question, limit).await,
@@ -210,23 +213,25 @@ impl StateElsewhere {
         let answer = self
             .directory
             .send(stay.cell, Method::POST, PAST_PATH, body, deadline);
-        let answer = answer.await.map_err(|failure| in_cell(stay, &failure))?;
+        let answer = answer
+            .await
+            .map_err(|failure| with_cell_context(stay, &failure))?;
         let content = deadline.timeout(read_whole(answer.into_body(), bytes_max));
         content
             .await
             .ok()
             .and_then(Result::ok)
-            .ok_or_else(|| self.broke_off())
+            .ok_or_else(|| self.truncated_response())
     }
 
-    fn broke_off(&self) -> Failure {
+    fn truncated_response(&self) -> Failure {
         let failure = Failure::unavailable("its answer broke off. Try again");
-        in_cell(&self.state.stay, &failure)
+        with_cell_context(&self.state.stay, &failure)
     }
 }
 
 #[async_trait]
-impl RemoteState for StateElsewhere {
+impl RemoteState for RemotePastState {
     fn key(&self) -> (LocalId, Position) {
         (self.state.stay.id, self.state.position)
     }
@@ -235,9 +240,9 @@ impl RemoteState for StateElsewhere {
         // Request the size first, to fail fast if the cell is unreachable. The rebuild may then take long.
         let size = PastRequest::Size(self.state.clone());
         let size = self
-            .download(size, ANSWER_BYTES_MAX, self.first_wait)
+            .download(size, ANSWER_BYTES_MAX, self.probe_timeout)
             .await?;
-        let pages: u32 = serde_json::from_slice(&size).map_err(|_| self.broke_off())?;
+        let pages: u32 = serde_json::from_slice(&size).map_err(|_| self.truncated_response())?;
         let limit = DEADLINE_MAX + Duration::from_secs((pages / PAGES_PER_SECOND_MIN).into());
         let question = PastRequest::Hashes(self.state.clone());
         let table = self
@@ -303,7 +308,7 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
         // The address now belongs to a voter of another cell.
         return not_leader(None);
     }
-    let (voter, deadline) = (server.history.voter(), Deadline::after(LOOKUP_WAIT));
+    let (voter, deadline) = (server.history.voter(), Deadline::after(LOOKUP_TIMEOUT));
     let term = *voter.term().borrow();
     match term {
         // A deposed leader would lack the newest deletions and moves.
@@ -328,7 +333,7 @@ async fn serve_member(State(server): State<Arc<Server>>, request: Request) -> Re
 
 impl Server {
     async fn answer_member(&self, body: Body) -> Result<Response, Failure> {
-        let question = PastRequest::read(body, Deadline::after(LOOKUP_WAIT)).await?;
+        let question = PastRequest::read(body, Deadline::after(LOOKUP_TIMEOUT)).await?;
         let applied = |state: &FoundState| self.history.applied(state.stay.id);
         // If this member is only behind, it will have the state soon, so its failure must be retryable.
         let behind = match question.probe() {
@@ -374,7 +379,7 @@ impl Server {
                 reply(Ok(history.went_through(&stay, state, end).await))
             }
             PastRequest::Newest(uuid) => {
-                reply(history.newest(uuid, Deadline::after(LOOKUP_WAIT)).await)
+                reply(history.newest(uuid, Deadline::after(LOOKUP_TIMEOUT)).await)
             }
             PastRequest::Size(state) => reply(Ok(history.size(&state).await?)),
             PastRequest::Blocks(state, offset) => {

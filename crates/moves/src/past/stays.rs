@@ -1,7 +1,6 @@
-//! Follows a database back through the cells, by their records of moves and undeletions.
+//! Finds the cells that a database was in earlier, from their catalogues' records of moves and undeletions.
 //!
-//! Both cells of a move have its row. A cell returns all its rows of a UUID at once, so a search asks each cell once however often
-//! the database was there.
+//! A cell returns all its records of a UUID at once, so a search queries it once even if the database was there several times.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +29,7 @@ pub struct Stay {
     pub end: End,
 }
 
-/// The move with which a stay began.
+/// The move that brought a database into a cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Arrival {
     /// The source cell.
@@ -43,7 +42,7 @@ pub struct Arrival {
     pub at_ms: u64,
 }
 
-/// How a stay ended.
+/// How a database's time in a cell ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
@@ -74,8 +73,8 @@ impl Stay {
         self.first().filter(|first| self.last() == Some(*first))
     }
 
-    /// Clamps `found` to the handover position. With clock skew, a lookup by time may find an earlier round of the move.
-    pub(super) fn within(&self, found: Position) -> Position {
+    /// Returns `found`, or the handover position if that is later. Clock skew can make a lookup find an incomplete earlier copy.
+    pub(super) fn clamp_to_arrival(&self, found: Position) -> Position {
         self.first()
             .filter(|first| !found.reached(first))
             .unwrap_or(found)
@@ -104,7 +103,7 @@ pub(super) enum Predecessor {
 pub(super) struct Records {
     /// The completed moves, by the local id at the target.
     arrivals: BTreeMap<LocalId, Arrival>,
-    /// The stay that ended with a deletion, without its arrival, by the UUID under which the database came back.
+    /// For each undeleted database, by its new UUID: its last period in a cell before the deletion. `arrival` is not filled in.
     deleted: BTreeMap<DatabaseId, Stay>,
 }
 
@@ -151,7 +150,7 @@ impl Records {
 }
 
 impl Search<'_> {
-    /// Returns the stay of a database that this cell owns.
+    /// Returns the current `Stay` (period in one cell) of a database that this cell owns.
     pub fn present<'a>(
         &'a mut self,
         entry: &'a CatalogueEntry,
@@ -169,7 +168,7 @@ impl Search<'_> {
         })
     }
 
-    pub(super) async fn before(&mut self, stay: &Stay) -> Result<Predecessor, Failure> {
+    pub(super) async fn predecessor(&mut self, stay: &Stay) -> Result<Predecessor, Failure> {
         let earlier = if let Some(arrival) = stay.arrival {
             Stay {
                 cell: arrival.from,

@@ -190,7 +190,7 @@ impl Cell {
             disk: Arc::new(SystemDisk),
         };
         let (regions, mut registry) = (Regions::default(), Registry::default());
-        let moves = Moves::over(
+        let moves = Moves::with_link(
             world.clone(),
             cell.clone(),
             cell.clone(),

@@ -7,7 +7,7 @@ use tidemark_replication::stream::SourceMessage;
 use super::*;
 use crate::MovableCopies;
 use crate::frame::{self, Kind};
-use crate::incoming::Incoming;
+use crate::incoming::ReceivedPages;
 
 const STORED: &[u8] = include_bytes!("../../testdata/question-1.bin");
 const AT: Position = Position {
@@ -69,7 +69,7 @@ async fn pages_that_do_not_give_the_checksum_make_no_record() {
         .await
         .unwrap();
     let mut incoming =
-        Incoming::new(&copy, cluster.cells[0].directory(LocalId::first(database))).unwrap();
+        ReceivedPages::new(&copy, cluster.cells[0].directory(LocalId::first(database))).unwrap();
     let image = |page_count| {
         SourceMessage::ImageBegin {
             database: LocalId::first(database),

@@ -10,8 +10,8 @@ use tidemark_protocol::{
 
 use super::*;
 use crate::MovableCopies;
-use crate::source::LAST_BYTES_MAX;
-use crate::target::LOG_WAIT;
+use crate::source::LAST_ROUND_BYTES_MAX;
+use crate::target::COMMIT_TIMEOUT;
 
 /// Takes an empty database of cell 0 into the epoch 9, as a recovery does.
 async fn enter_epoch(cluster: &Cluster, database: LocalId) -> Position {
@@ -199,7 +199,7 @@ async fn large_rest_is_copied_while_writes_run_and_resumes_after_each_break() {
     for _ in 0..9 {
         cluster.run_sql(&format!(
             "INSERT INTO large VALUES (zeroblob({}))",
-            LAST_BYTES_MAX / 8
+            LAST_ROUND_BYTES_MAX / 8
         ));
     }
     cluster.world.deliver(|_| Delivery::Whole);
@@ -324,7 +324,11 @@ async fn writers_do_not_wait_for_many_requests() {
             proposed_at_ms: 0,
             pages_after: 1,
         };
-        requests.note(&pages.finish_with(header, &vec![0; LAST_BYTES_MAX]).unwrap());
+        requests.note(
+            &pages
+                .finish_with(header, &vec![0; LAST_ROUND_BYTES_MAX])
+                .unwrap(),
+        );
     });
     assert_eq!(cluster.ask(NextStep::Finish).await, MoveReply::Undecided);
     assert!(cluster.insert(1));
@@ -340,7 +344,7 @@ async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
     cluster.begin(1).await;
     let status = cluster.act(0, MoveAction::Status).await.unwrap();
     assert!(status.reason.unwrap().contains("the log refused it"));
-    sleep(LOG_WAIT).await;
+    sleep(COMMIT_TIMEOUT).await;
     assert!(cluster.moves[0].metrics.sent_bytes.get() < 2 * status.total_bytes);
     cluster.check_refused("does not take the pages").await;
 }

@@ -19,7 +19,7 @@ use tracing::debug;
 use super::{HTTP_2, Trust};
 
 /// The TLS handshake timeout. It allows for a distant client on a bad link.
-const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: the handshake record type (RFC 8446, 5.1). No HTTP method starts with it.
 const HANDSHAKE: u8 = 22;
 
@@ -89,7 +89,7 @@ impl ConnectionInfo {
     }
 
     /// Succeeds if the peer presented a certificate from a trusted CA. Always fails unless the listener requests certificates.
-    pub fn certified(&self) -> Result<(), PeerCertError> {
+    pub fn check_certificate(&self) -> Result<(), PeerCertError> {
         match (self.transport(), self.0.certificate.get()) {
             (Transport::Plain | Transport::PlainForbidden, _) => Err(PeerCertError::Plain),
             (Transport::Encrypted, None) => Err(PeerCertError::Missing),
@@ -188,7 +188,7 @@ async fn open(
         way.set_transport(Transport::Encrypted);
         Ok(Box::new(stream) as Box<dyn Io>)
     };
-    let opened = timeout(HANDSHAKE_WAIT, opening).await;
+    let opened = timeout(HANDSHAKE_TIMEOUT, opening).await;
     let opened = opened.unwrap_or_else(|late| Err(late.into()));
     opened.inspect_err(|error| debug!(%error, "no TLS came about"))
 }

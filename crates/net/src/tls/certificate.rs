@@ -29,7 +29,7 @@ const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
 const WARN_EVERY: Duration = Duration::from_secs(86_400);
 
 /// The longest time that a starting node waits for its certificate to become valid. The issuer's clock may be ahead of this machine's.
-const START_WAIT: Duration = Duration::from_secs(60);
+const VALIDITY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval for a certificate that is not valid yet. Polling copes with changes of the clock.
 const VALIDITY_POLL: Duration = Duration::from_secs(1);
 
@@ -92,7 +92,7 @@ impl Certificate {
         certificate: PathBuf,
         key: PathBuf,
     ) -> Result<Self, CertificateError> {
-        let deadline = Instant::now() + START_WAIT;
+        let deadline = Instant::now() + VALIDITY_TIMEOUT;
         loop {
             let error = match Self::open(certificate.clone(), key.clone()) {
                 Ok(opened) => return Ok(opened),
@@ -144,12 +144,12 @@ impl Certificate {
         });
         tokio::select! {
             never = changes => never,
-            never = self.take_changes(changed) => never,
+            never = self.reload_on_change(changed) => never,
             never = self.warn_of_expiry() => never,
         }
     }
 
-    async fn take_changes(&self, mut newest: watch::Receiver<Content>) -> Infallible {
+    async fn reload_on_change(&self, mut newest: watch::Receiver<Content>) -> Infallible {
         let path = self.files.certificate.display();
         let mut is_early = false;
         loop {
@@ -206,7 +206,7 @@ impl Certificate {
         let refused = verify_server_name(&parsed, &name).err()?;
         let path = self.files.certificate.display();
         let error = io::Error::other(refused);
-        let cause = refusal::of_handshake(&error, "");
+        let cause = refusal::describe_handshake(&error, "");
         Some(format!("'{path}': {cause}"))
     }
 
@@ -270,7 +270,7 @@ impl Files {
         provider: &CryptoProvider,
     ) -> Result<(), CertificateError> {
         let refused = verify_error_at(chain, UnixTime::now(), provider);
-        let when = refused.as_ref().and_then(refusal::of_time);
+        let when = refused.as_ref().and_then(refusal::describe_validity);
         let path = self.certificate.clone();
         let valid_in = refused.as_ref().and_then(refusal::until_valid);
         when.map_or(Ok(()), |when| {
@@ -318,8 +318,7 @@ impl ResolvesServerCert for CertResolver {
     }
 }
 
-/// Sends the certificate whichever CAs the server lists. The server's reason for rejecting it is more useful than a report that none
-/// was sent.
+/// Always sends the certificate, even if the server does not list its CA. The server can then report what is wrong with it.
 impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.current.load_full())

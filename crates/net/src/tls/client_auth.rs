@@ -15,8 +15,8 @@ use rustls::{
 #[derive(Debug)]
 pub(super) struct KeyOnlyVerifier {
     pub(super) provider: Arc<CryptoProvider>,
-    /// The authorities that clients are asked for. A browser without such a certificate does not prompt its user. Nodes ignore
-    /// the list, so it need not be reloaded.
+    /// The CA names sent in the certificate request, so that browsers without a matching certificate show no prompt. Nodes ignore the
+    /// list, so it is never reloaded.
     pub(super) names: Vec<DistinguishedName>,
 }
 

@@ -75,7 +75,7 @@ impl Connector for TlsConnector {
             })?;
             let handshake = self.tls.connect(name, stream).await;
             let stream = handshake.map_err(|error| {
-                let cause = refusal::of_handshake(&error, &self.trust.name());
+                let cause = refusal::describe_handshake(&error, &self.trust.name());
                 io::Error::new(error.kind(), format!("no TLS with {to}: {cause}"))
             })?;
             Ok(Box::new(stream) as Box<dyn Io>)

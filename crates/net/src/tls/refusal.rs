@@ -8,12 +8,12 @@ use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
 /// Describes why a handshake failed. `roots` names the trusted CAs in the message.
-pub(super) fn of_handshake(error: &io::Error, roots: &str) -> String {
+pub(super) fn describe_handshake(error: &io::Error, roots: &str) -> String {
     let inner = error.get_ref();
     let error = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match error {
         Some(rustls::Error::InvalidCertificate(error)) => {
-            format!("its certificate {}", of_certificate(error, roots))
+            format!("its certificate {}", describe_cert_error(error, roots))
         }
         Some(rustls::Error::InvalidMessage(_)) => "it does not speak TLS there".to_owned(),
         Some(error) => error.to_string(),
@@ -35,7 +35,7 @@ pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option
     let rustls::Error::InvalidCertificate(error) = error else {
         return None;
     };
-    Some(of_certificate(error, roots))
+    Some(describe_cert_error(error, roots))
 }
 
 /// Describes a certificate error. The text completes "the certificate …".
@@ -43,8 +43,8 @@ pub fn refused_certificate(error: &(dyn Error + 'static), roots: &str) -> Option
     clippy::wildcard_enum_match_arm,
     reason = "rustls has more to say than is told apart here"
 )]
-pub(super) fn of_certificate(error: &CertificateError, roots: &str) -> String {
-    if let Some(text) = of_time(error) {
+pub(super) fn describe_cert_error(error: &CertificateError, roots: &str) -> String {
+    if let Some(text) = describe_validity(error) {
         return text;
     }
     match error {
@@ -99,7 +99,7 @@ fn date(time: UnixTime) -> humantime::Rfc3339Timestamp {
     clippy::wildcard_enum_match_arm,
     reason = "rustls has more to say than is told apart here"
 )]
-pub(super) fn of_time(error: &CertificateError) -> Option<String> {
+pub(super) fn describe_validity(error: &CertificateError) -> Option<String> {
     match error {
         CertificateError::ExpiredContext { time, not_after } => Some(format!(
             "expired at {}, and it is {}",

@@ -311,7 +311,7 @@ async fn seen(
         let way = TlsListener::connection_info(&stream).unwrap();
         // A client without a valid certificate is still served.
         assert_eq!(stream.read_u8().await.unwrap(), b'G');
-        way.certified()
+        way.check_certificate()
     };
     let (_stream, certified) = timeout(SOON, async { tokio::join!(connect, accept) })
         .await

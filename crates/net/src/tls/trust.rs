@@ -102,7 +102,7 @@ impl Trust {
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth();
         config.alpn_protocols = vec![HTTP_1_1.to_vec()];
-        // A resumed session presents no certificate, so one that has expired or lost its authority would stay accepted.
+        // Resuming a TLS session skips certificate checks, so an expired or no longer trusted certificate would still be accepted.
         config.resumption = Resumption::disabled();
         config
     }
@@ -130,7 +130,7 @@ impl Trust {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => {
                 // Leave out the CA file's path: this message goes to an untrusted peer.
-                Err(refusal::of_certificate(
+                Err(refusal::describe_cert_error(
                     &error,
                     "the authorities of this node",
                 ))

@@ -8,7 +8,7 @@ use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{CatalogueEntry, LocalId};
 
-const READ_WAIT: Duration = Duration::from_secs(60);
+const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening a database writes to
 /// its files.
@@ -20,7 +20,7 @@ pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
     let opened = Database::open(copy.path(), LocalId::CATALOGUE, &Options::default())?;
     let (mut reader, control) = (
         CatalogueReader::default(),
-        Control::until(Instant::now() + READ_WAIT),
+        Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT),
     );
     opened
         .database
@@ -31,10 +31,10 @@ pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
     let here = catalogue
         .entries()
         .filter(|it| databases.join(it.id.to_string()).exists());
-    Ok(here.filter_map(line).collect())
+    Ok(here.filter_map(describe_entry).collect())
 }
 
-fn line(entry: &CatalogueEntry) -> Option<String> {
+fn describe_entry(entry: &CatalogueEntry) -> Option<String> {
     let (id, uuid, name) = (entry.id, entry.uuid, entry.final_name());
     let state = match entry.hidden() {
         Some(HiddenReason::Registry) => return Some(format!("{id} is the registry of names")),

@@ -213,10 +213,10 @@ fn new_range_lies_far_from_the_old_one_and_has_room() {
     let mut known = None;
     for _ in 0..1000 {
         let first = first_generation(known, random.u128(..).to_le_bytes());
-        assert!((FIRST.start..=u32::MAX - ROOM_MIN).contains(&first));
+        assert!((FIRST.start..=u32::MAX - GENERATIONS_LEFT_MIN).contains(&first));
         if let Some(known) = known {
-            let is_at_the_end = known > u32::MAX - ROOM_MIN - SKIPPED.end;
-            assert!(first >= known + SKIPPED.start || is_at_the_end);
+            let is_at_the_end = known > u32::MAX - GENERATIONS_LEFT_MIN - RECOVERY_SKIP.end;
+            assert!(first >= known + RECOVERY_SKIP.start || is_at_the_end);
         }
         known = Some(first + 1);
     }

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use crate::source::Withheld;
 
-/// The most unacknowledged transactions tracked per replica to measure its lag. Beyond this limit, the lag is measured from a later
-/// transaction.
+/// The most unacknowledged transactions per replica whose send time is kept to measure lag. Further ones are not timed.
 const UNCONFIRMED_MAX: usize = 65_536;
 
 /// One connected replica.
@@ -22,7 +21,7 @@ pub(crate) struct Subscriber {
     pub(crate) node: NodeId,
     pub(crate) region: Region,
     url: Option<String>,
-    pub(crate) knows_cells: bool,
+    pub(crate) supports_cells: bool,
     wake: Notify,
     state: Mutex<State>,
 }
@@ -48,13 +47,13 @@ impl Subscriber {
         node: NodeId,
         region: Region,
         url: Option<String>,
-        knows_cells: bool,
+        supports_cells: bool,
     ) -> Self {
         Self {
             node,
             region,
             url,
-            knows_cells,
+            supports_cells,
             wake: Notify::new(),
             state: Mutex::default(),
         }
@@ -90,7 +89,7 @@ impl Subscriber {
             None => state.applied.remove(&database),
         };
         drop(state);
-        self.mark(database);
+        self.mark_changed(database);
     }
 
     pub(crate) fn unfollow(&self, database: LocalId) {
@@ -113,7 +112,7 @@ impl Subscriber {
     }
 
     /// Marks a database as changed, if the replica follows it.
-    pub(crate) fn mark(&self, database: LocalId) {
+    pub(crate) fn mark_changed(&self, database: LocalId) {
         let mut state = self.state.lock();
         if state.followed.contains(&database) && state.changed.insert(database) {
             drop(state);
@@ -122,7 +121,7 @@ impl Subscriber {
     }
 
     /// Records that a transaction was sent.
-    pub(crate) fn sent(&self, database: LocalId, position: Position) {
+    pub(crate) fn record_sent(&self, database: LocalId, position: Position) {
         let mut state = self.state.lock();
         if state.unconfirmed_count < UNCONFIRMED_MAX {
             state.unconfirmed_count += 1;

@@ -1,7 +1,7 @@
 //! Runs a request's statements on the read-only connections of a database.
 //!
 //! A short read runs on the thread that received it. If it takes long or finds no free connection, it starts over on a SQL thread.
-//! A read ends when its caller is gone. It changes nothing, so its outcome is never unknown.
+//! Dropping the future cancels the read, which is safe because a read changes nothing.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tidemark_protocol::render::{AnswerBounds, Rendered, ServedBy};
 use tidemark_protocol::{Execute, Position};
 
 /// How long a read may hold the thread that received it, including the wait for a connection.
-pub const INLINE_WAIT: Duration = Duration::from_micros(500);
+pub const INLINE_TIMEOUT: Duration = Duration::from_micros(500);
 
 /// How a node runs reads.
 #[derive(Clone, Copy, derive_more::Debug)]
@@ -31,7 +31,7 @@ pub struct Readers<'a> {
 impl Readers<'_> {
     /// Runs the statements on one snapshot, if SQLite reports them as read-only. Returns the answer and the snapshot's position.
     ///
-    /// Returns `None` if the SQL thread gave no result. In that case, and after `expires`, the request may have lost its statements.
+    /// Returns `None` if the SQL thread gave no result. In that case, and after `expires`, `request.statements` may be left empty.
     pub async fn run<T: Borrow<Database> + Send + Sync + 'static>(
         &self,
         open: &Arc<T>,
@@ -39,7 +39,7 @@ impl Readers<'_> {
         expires: Instant,
     ) -> Option<Result<(Rendered, Position), ReadError>> {
         let inline = Control {
-            deadline: expires.min(Instant::now() + INLINE_WAIT),
+            deadline: expires.min(Instant::now() + INLINE_TIMEOUT),
             steps_max: Some(self.inline_steps_max),
         };
         let mut sink = request.renderer(self.bounds, self.served_by);

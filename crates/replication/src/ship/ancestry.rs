@@ -1,8 +1,8 @@
-//! Whether a recovered cell builds on a state of an earlier epoch.
+//! Checks whether a database state from before a cell's recovery is an ancestor of the current state.
 //!
-//! The catalogue records where that epoch ended. A lower sequence number proves nothing: the state may be of a divergent timeline,
-//! such as the one that the majority continued while the restored voter was cut off. The history has the timeline that led to the
-//! epoch's end.
+//! A recovery starts a new epoch, and the catalogue records where the old epoch ended. Comparing sequence numbers with that end is
+//! not enough: the majority may have written a different timeline while the restored voter was partitioned. So the state is looked up
+//! in the history (the archive of past states), which holds the timeline that was kept.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::stream::{Lineage, ancestry};
 /// The most answers in the cache. At this number the cache is emptied.
 const ANSWERS_MAX: usize = 4096;
 /// The time for a replica's next queries to arrive, be looked up and be answered.
-const ROUND_WAIT: Duration = Duration::from_secs(60);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Shipper {
     /// Looks up a state from before a restore in the history. The caller sets the deadline.
@@ -51,7 +51,9 @@ impl Shipper {
     ) -> Response {
         let serve = move |mut socket: WebSocket| async move {
             let rounds = async {
-                while let Ok(Some(())) = timeout(ROUND_WAIT, self.round(&mut socket)).await {}
+                while let Ok(Some(())) =
+                    timeout(ROUND_TIMEOUT, self.answer_queries(&mut socket)).await
+                {}
             };
             tokio::select! {
                 () = rounds => {}
@@ -66,7 +68,7 @@ impl Shipper {
     }
 
     /// Answers one message. Returns `None` when the connection has ended.
-    async fn round(&self, socket: &mut WebSocket) -> Option<()> {
+    async fn answer_queries(&self, socket: &mut WebSocket) -> Option<()> {
         let queries = match socket.recv().await?.ok()? {
             Message::Binary(bytes) => ancestry::decode_queries(&bytes)?,
             Message::Ping(_) | Message::Pong(_) => return Some(()),

@@ -9,7 +9,7 @@ use super::images::HashesError;
 use crate::stream::{CLOSE_LACKS, CLOSE_UNRECORDED, StreamError};
 
 /// The timeout for receiving a replica's first message, and for sending it a small message.
-pub(super) const REPLICA_WAIT: Duration = Duration::from_secs(60);
+pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ShipError {

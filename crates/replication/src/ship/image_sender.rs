@@ -1,13 +1,13 @@
-//! Sends an image to a replica, a voter or another cell: the pages whose hashes differ from the receiver's.
+//! Sends an image (one complete state of a database) to another node. Only pages whose hashes differ from the receiver's are sent.
 //!
-//! It reads only those pages. It holds no snapshot while the caller waits for the receiver, because a snapshot makes the WAL grow.
+//! An open read snapshot makes the WAL grow, so none is held while waiting for the receiver. The transfer has two phases:
 //!
-//! 1. *Early pages* are sent before `ImageBegin`, if the receiver supports them. Each step reads them from the newest state. A pass
-//!    sends all that differed when it began. Passes repeat while they get clearly shorter.
-//! 2. The rest comes from one snapshot, which gives the image its position. If that is more than one step, it is first copied to a
-//!    temporary file. So an image ends even if the database changes faster than the link carries.
+//! 1. Before `ImageBegin`, if the receiver supports it, the differing pages are sent in batches, each read from the newest state.
+//!    Pages change meanwhile, so this pass repeats as long as each one is clearly shorter than the last.
+//! 2. The remaining pages come from one snapshot, which fixes the image's position. If they exceed one batch, they are first copied
+//!    to a temporary file. So the transfer finishes even if writes outpace the network.
 //!
-//! Without disk space for that file, the image fails as soon as a page changes that it has yet to send.
+//! If the disk has no space for that file, the transfer fails as soon as an unsent page changes.
 
 #[cfg(test)]
 mod tests;
@@ -22,9 +22,9 @@ use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Term};
 
 use crate::stream::{PAGES_PER_MESSAGE_MAX, PagesBuilder, SourceMessage};
 
-/// Most pages that one step returns.
+/// The most pages that one call of `step` returns.
 const STEP_PAGES: usize = 256;
-/// Most pages that one step copies to the temporary file.
+/// The most pages that one call of `step` copies to the temporary file.
 const SAVE_PAGES: usize = 4096;
 /// With fewer differing pages than this, the sender skips the early passes and sends them from the final snapshot.
 const PASS_PAGES_MIN: usize = 8;
@@ -121,16 +121,16 @@ impl ImageSender {
         let id = database.id();
         let messages = match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Early if self.unsent.is_empty() => self.next_pass(database),
-            Stage::Early => self.early(id, database.snapshot()?),
+            Stage::Early => self.read_early_pages(id, database.snapshot()?),
             Stage::Saving(snapshot, file, saved) => self.save(id, snapshot, file, saved),
             Stage::Rest(Some(mut file)) => {
-                let messages = self.rest(id, |_, into| Ok(file.pop(into)?));
+                let messages = self.read_remaining(id, |_, into| Ok(file.pop(into)?));
                 if let Stage::Rest(kept) = &mut self.stage {
                     *kept = Some(file);
                 }
                 messages
             }
-            Stage::Rest(None) => self.rest_of(id, database.snapshot()?),
+            Stage::Rest(None) => self.read_remaining_from(id, database.snapshot()?),
             Stage::Ended => return Ok(None),
         };
         messages.map(Some)
@@ -147,11 +147,11 @@ impl ImageSender {
         let count = self.unsent.len();
         if (PASS_PAGES_MIN..=self.pass_pages_max).contains(&count) {
             self.pass_pages_max = count - count / 4;
-            return self.early(id, snapshot);
+            return self.read_early_pages(id, snapshot);
         }
         if count <= STEP_PAGES {
-            let mut messages = vec![self.beginning(id, &snapshot)];
-            messages.extend(self.rest_of(id, snapshot)?);
+            let mut messages = vec![self.begin_message(id, &snapshot)];
+            messages.extend(self.read_remaining_from(id, snapshot)?);
             return Ok(messages);
         }
         match SavedPages::new(database, count) {
@@ -160,13 +160,13 @@ impl ImageSender {
         }
     }
 
-    fn early(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
+    fn read_early_pages(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
         self.stage = Stage::Early;
         let within = self
             .unsent
             .partition_point(|(page, _)| page.0 <= snapshot.page_count());
         self.unsent.truncate(within);
-        take_step(database, &mut self.unsent, |page, _, into| {
+        read_batch(database, &mut self.unsent, |page, _, into| {
             snapshot.page(page, into)?;
             self.theirs[page.0 as usize - 1] = page_hash(page, into);
             Ok(())
@@ -192,7 +192,7 @@ impl ImageSender {
             return Ok(Vec::new());
         }
         self.stage = Stage::Rest(Some(file));
-        Ok(vec![self.beginning(database, &snapshot)])
+        Ok(vec![self.begin_message(database, &snapshot)])
     }
 
     fn begin_unsaved(
@@ -203,10 +203,10 @@ impl ImageSender {
     ) -> Vec<SourceMessage> {
         tracing::warn!(%database, %error, "an image has no temporary file, so a write may break it off");
         self.stage = Stage::Rest(None);
-        vec![self.beginning(database, snapshot)]
+        vec![self.begin_message(database, snapshot)]
     }
 
-    fn beginning(&self, database: LocalId, snapshot: &Snapshot) -> SourceMessage {
+    fn begin_message(&self, database: LocalId, snapshot: &Snapshot) -> SourceMessage {
         SourceMessage::ImageBegin {
             database,
             term: self.term,
@@ -215,8 +215,8 @@ impl ImageSender {
         }
     }
 
-    fn rest_of(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
-        self.rest(database, |page, into| {
+    fn read_remaining_from(&mut self, database: LocalId, mut snapshot: Snapshot) -> Messages {
+        self.read_remaining(database, |page, into| {
             if page.0 > snapshot.page_count() {
                 return Err(ImageError::Changed { page });
             }
@@ -225,12 +225,12 @@ impl ImageSender {
     }
 
     /// Returns the next pages after `ImageBegin`, followed by `ImageEnd` if they are the last.
-    fn rest(
+    fn read_remaining(
         &mut self,
         database: LocalId,
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,
     ) -> Messages {
-        let mut messages = take_step(database, &mut self.unsent, |page, hash, into| {
+        let mut messages = read_batch(database, &mut self.unsent, |page, hash, into| {
             read(page, into)?;
             if page_hash(page, into) != hash {
                 return Err(ImageError::Changed { page });
@@ -247,7 +247,7 @@ impl ImageSender {
 }
 
 /// Removes up to `STEP_PAGES` pages from `unsent`, and reads them into messages.
-fn take_step(
+fn read_batch(
     database: LocalId,
     unsent: &mut VecDeque<(PageNo, u64)>,
     mut read: impl FnMut(PageNo, u64, &mut [u8; PAGE_SIZE]) -> Result<(), ImageError>,

@@ -21,7 +21,7 @@ const QUEUE_CAPACITY: usize = 4;
 /// Sending a larger transaction may outlast the connection, so a reconnecting replica gets a resumable image instead.
 const LARGE_TRANSACTION_BYTES: usize = 4 << 20;
 /// The timeout and poll interval of the wait for committed transactions to be applied before an image is read.
-const APPLY_WAIT: Duration = Duration::from_secs(30);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const APPLY_POLL_EVERY: Duration = Duration::from_millis(5);
 /// How often a transfer that is blocked on the connection checks whether the files are about to be deleted or replaced.
 const LEAVING_POLL_EVERY: Duration = Duration::from_millis(250);
@@ -72,8 +72,8 @@ impl Images {
         }
     }
 
-    /// Whether a replica that reconnects at this position should get an image instead of the next transaction. A large transaction
-    /// may have outlasted the last connection, and would restart on each new one, while an image resumes.
+    /// Whether a reconnecting replica should get an image because its next transaction is large. After a disconnect, a transaction is
+    /// resent from its start and may never get through, whereas an image transfer resumes.
     pub(super) fn prefers_image(&self, database: LocalId, position: Position) -> bool {
         let After::Transactions(next) = self.shipper.feed.after(database, position, 0) else {
             return false;
@@ -203,7 +203,7 @@ async fn produce_image(
         }
         Ok(())
     };
-    if timeout(APPLY_WAIT, applied).await.is_ok()
+    if timeout(APPLY_TIMEOUT, applied).await.is_ok()
         && let Err(Some(error)) = sender
             .send::<Option<ImageError>, _, _>(&*shipper.threads, copy, sink)
             .await

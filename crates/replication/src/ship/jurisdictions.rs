@@ -11,12 +11,12 @@ use tidemark_protocol::{CatalogueEntry, LocalId, Region, Regions};
 use crate::feed::Feed;
 use crate::source::Withheld;
 
-/// The jurisdiction of each database that replicas may hold: those that are replicated and not hidden.
+/// The databases that may be sent to replicas, each with its jurisdiction, which restricts the regions that may store it.
 ///
-/// A database that is not listed is shipped nowhere, because it may have a jurisdiction that this node does not know yet.
+/// An unlisted database is never sent, because it may have a jurisdiction that this node has not seen yet.
 ///
-/// When a database leaves the list, its subscriptions end before the call returns. So no later answer to a freshness probe covers a
-/// database that another cell may write by then.
+/// Removing a database from the list ends its subscriptions synchronously. The database may be moving to another cell, so later
+/// replies to freshness probes must not report it as up to date.
 #[derive(Debug)]
 pub struct Jurisdictions {
     shipped: RwLock<HashMap<LocalId, Option<String>>>,
@@ -35,7 +35,7 @@ impl Jurisdictions {
 
     /// Replaces the list with that of a newer catalogue.
     pub fn adopt(&self, catalogue: &Catalogue) {
-        self.note_cells(catalogue.cells());
+        self.record_own_cell(catalogue.cells());
         let entries = catalogue.entries().filter(is_shipped);
         let entries = entries.map(|entry| (entry.id, entry.jurisdiction.clone()));
         let entries = entries.collect();
@@ -48,7 +48,7 @@ impl Jurisdictions {
 
     /// Applies the changes of a newer catalogue.
     pub fn change(&self, changes: &CatalogueChanges) {
-        self.note_cells(changes.cells());
+        self.record_own_cell(changes.cells());
         let mut shipped = self.shipped.write();
         for (database, entry) in changes.databases() {
             if let Some(entry) = entry.filter(is_shipped) {
@@ -59,7 +59,7 @@ impl Jurisdictions {
         }
     }
 
-    fn note_cells(&self, cells: Option<&Arc<Cells>>) {
+    fn record_own_cell(&self, cells: Option<&Arc<Cells>>) {
         if let Some(cells) = cells {
             self.cell.get_or_init(|| cells.own);
         }
@@ -85,7 +85,12 @@ impl Jurisdictions {
     }
 
     /// Whether the database is listed with a jurisdiction that `region` lies outside of. That never changes.
-    pub(crate) fn forbid(&self, database: LocalId, region: &Region, regions: &Regions) -> bool {
+    pub(crate) fn forbids_region(
+        &self,
+        database: LocalId,
+        region: &Region,
+        regions: &Regions,
+    ) -> bool {
         let known = self.shipped.read();
         known
             .get(&database)

@@ -2,9 +2,10 @@
 //!
 //! Each replica has one WebSocket for all databases. Nothing is queued per replica. A commit only marks its database as changed
 //! ([`Feed::push`]). Each [`replica_stream`] then pulls what follows the position that it sent last, as fast as its connection
-//! allows. So a slow replica costs no memory. If the feed no longer has its position, it gets an [image](image_sender): the pages that differ.
+//! allows. So a slow replica costs no memory. If the feed (the buffer of recent transactions) has evicted that position, the replica
+//! gets an [image](image_sender): the pages that differ.
 //!
-//! A leader has one shipper for all replicas. A parent makes one for each child's stream, and they share the feed of their cell.
+//! A leader has one shipper for all replicas. A parent (a replica that serves other replicas) has one per child, sharing one feed per cell.
 
 mod ancestry;
 mod error;
@@ -54,7 +55,7 @@ use crate::stream::{
 const REPLICA_MESSAGE_BYTES_MAX: usize = 2 << 20;
 const _: () = assert!(REPLICA_MESSAGE_BYTES_MAX < ENVELOPE_BYTES + PAYLOAD_BYTES_MAX);
 /// The timeout for looking up a replica's catalogue position in the history. The replica's handshake timeout is longer.
-const LINEAGE_WAIT: Duration = Duration::from_secs(2);
+const LINEAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of a [`Shipper`].
 #[derive(Debug)]
@@ -163,8 +164,8 @@ impl Shipper {
             );
             return (StatusCode::CONFLICT, text).into_response();
         }
-        let knows_cells = has_feature(features, CELLS);
-        if !knows_cells && self.jurisdictions.cell().is_some() {
+        let supports_cells = has_feature(features, CELLS);
+        if !supports_cells && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
         let orphan = has_feature(features, CHILD)
@@ -182,7 +183,7 @@ impl Shipper {
             wants_voters: has_feature(features, VOTER_LISTS),
             packed: has_feature(features, PACKED),
             resumes: has_feature(features, RESUMES),
-            knows_cells,
+            supports_cells,
             _orphan: orphan,
         };
         let mut response = upgrade
@@ -213,7 +214,7 @@ impl Shipper {
         let catalogue = match holds {
             Some(holds) => {
                 let lineage = self.lineage(LocalId::CATALOGUE, holds.catalogue);
-                timeout(LINEAGE_WAIT, lineage).await.ok()
+                timeout(LINEAGE_TIMEOUT, lineage).await.ok()
             }
             None => None,
         };

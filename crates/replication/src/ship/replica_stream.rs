@@ -7,15 +7,15 @@
 //! confirmed <= sent <= newest in the feed             (per database)
 //! ```
 //!
-//! A replica's freshness [`Probe`] is answered in three steps:
+//! A replica's freshness [`Probe`] checks that the replica has every committed transaction. It is answered in three steps:
 //!
 //! 1. The source confirms that it leads, or a parent replica probes its own source. Everything that was committed before is then in
-//!    the feed and marked as changed, unless its database is marked as withheld.
+//!    the feed and marked as changed, unless its subscription has ended.
 //! 2. The stream sends those of these transactions that it has not sent yet.
 //! 3. The stream sends the answer.
 //!
-//! One probe is handled at a time, and the next one is the newest. Databases that await an image are left out, because the replica
-//! counts only probes that it sent after the image ended.
+//! One probe is handled at a time, and only the newest waiting probe is kept. The answer skips databases that await an image: for
+//! those, the replica ignores probes that it sent before the image ended.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Shipper;
-use super::error::{REPLICA_WAIT, ShipError};
+use super::error::{REPLICA_TIMEOUT, ShipError};
 use super::images::{ImageEvent, Images};
 use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Hold, Subscriber};
@@ -50,12 +50,12 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The capacity of the queue of messages received from a replica.
 const QUEUE_CAPACITY: usize = 64;
 /// The timeout for registering a new replica with the cell. The replica's timeout for `Welcome` is longer.
-const RECORD_WAIT: Duration = Duration::from_secs(4);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for a replica to close its side of a stream.
-const CLOSE_WAIT: Duration = Duration::from_secs(2);
-/// After this many heartbeats without a message, the replica counts as gone. Any message counts, not only echoes: a replica with a
-/// busy disk reads nothing but still sends probes.
-const UNANSWERED_MAX: u32 = 20;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The replica is disconnected after this many heartbeats without any message from it. Heartbeat replies are not required, because a
+/// replica with a busy disk stops reading but still sends freshness probes.
+const MISSED_HEARTBEATS_MAX: u32 = 20;
 
 /// The parameters of a replica's HTTP request for the stream.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub(crate) struct Request {
     pub(crate) packed: bool,
     /// Whether the replica accepts an image's pages before `ImageBegin`.
     pub(crate) resumes: bool,
-    pub(crate) knows_cells: bool,
+    pub(crate) supports_cells: bool,
     /// The permit that a child replica holds while connected. It limits the children that fall back to the leader.
     pub(crate) _orphan: Option<Reservation>,
 }
@@ -162,11 +162,11 @@ impl<'a> ReplicaStream<'a> {
         sink: SplitSink<WebSocket, Message>,
         mut inbox: mpsc::Receiver<Result<ReplicaMessage, ShipError>>,
     ) -> Result<Self, ShipError> {
-        let hello = timeout(REPLICA_WAIT, inbox.recv())
+        let hello = timeout(REPLICA_TIMEOUT, inbox.recv())
             .await
             .map_err(|_| ShipError::Silent {
                 what: "say hello",
-                limit: REPLICA_WAIT,
+                limit: REPLICA_TIMEOUT,
             })?
             .ok_or(ShipError::Closed)??;
         let ReplicaMessage::Hello {
@@ -194,7 +194,7 @@ impl<'a> ReplicaStream<'a> {
         };
         let packer = request.packed.then(packer).transpose();
         let packer = packer.map_err(ShipError::Pack)?;
-        let (url, knows_cells) = (request.url.clone(), request.knows_cells);
+        let (url, supports_cells) = (request.url.clone(), request.supports_cells);
         let replica = KnownReplica {
             node,
             region: region.clone(),
@@ -205,7 +205,7 @@ impl<'a> ReplicaStream<'a> {
             shipper,
             sender: Sender::new(Box::pin(sink), packer, heartbeats, threads, metrics),
             inbox,
-            subscriber: shipper.feed.subscribe(node, region, url, knows_cells),
+            subscriber: shipper.feed.subscribe(node, region, url, supports_cells),
             term,
             sent: HashMap::new(),
             images: Images::new(Arc::clone(shipper), term, request.resumes),
@@ -215,7 +215,7 @@ impl<'a> ReplicaStream<'a> {
             voters_sent: request.wants_voters.then(Vec::new),
             unanswered: 0,
         };
-        if let Err(error) = stream.record(replica).await {
+        if let Err(error) = stream.register_replica(replica).await {
             stream.sender.close(error.close_frame()).await;
             return Err(error);
         }
@@ -232,13 +232,18 @@ impl<'a> ReplicaStream<'a> {
         Ok(stream)
     }
 
-    /// Waits until the cell has registered a replica. The feed lists it as connected already, so no operator can remove it meanwhile.
-    fn record(&self, replica: KnownReplica) -> impl Future<Output = Result<(), ShipError>> + 'a {
+    /// Waits until the cell has registered a replica. Operators cannot remove it meanwhile, as it already counts as connected.
+    fn register_replica(
+        &self,
+        replica: KnownReplica,
+    ) -> impl Future<Output = Result<(), ShipError>> + 'a {
         let (shipper, node) = (self.shipper, replica.node);
         async move {
-            let recorded = timeout(RECORD_WAIT, shipper.source.record_replica(replica)).await;
+            let recorded = timeout(REGISTER_TIMEOUT, shipper.source.record_replica(replica)).await;
             recorded.map_err(|_| {
-                let error = ShipError::Unrecorded { limit: RECORD_WAIT };
+                let error = ShipError::Unrecorded {
+                    limit: REGISTER_TIMEOUT,
+                };
                 tracing::warn!(replica = %node, %error, "a replica must connect again");
                 error
             })
@@ -263,7 +268,7 @@ impl<'a> ReplicaStream<'a> {
             tracing::error!(%error, "a replica has more than this cell");
             // Drain the socket: closing it with unread bytes resets it, and the replica would not receive the close reason.
             let drained = async { while self.inbox.recv().await.is_some() {} };
-            let _ = timeout(CLOSE_WAIT, drained).await;
+            let _ = timeout(CLOSE_TIMEOUT, drained).await;
         }
         error
     }
@@ -277,19 +282,19 @@ impl<'a> ReplicaStream<'a> {
                 }
                 event = self.images.next() => self.on_image_event(event).await?,
                 () = subscriber.wait_for_changes() => {}
-                leads = confirmed(&mut self.probe) => self.on_confirmed(leads),
+                leads = confirmed(&mut self.probe) => self.on_leadership_checked(leads),
                 () = self.sender.heartbeats.due() => {
                     self.sender.send_heartbeat().await?;
                     self.send_voters().await?;
                     // The timeout counts heartbeats instead of time, so it pauses while a large message is being sent.
                     self.unanswered += 1;
-                    if self.unanswered > UNANSWERED_MAX {
-                        let limit = self.shipper.config.heartbeat * UNANSWERED_MAX;
+                    if self.unanswered > MISSED_HEARTBEATS_MAX {
+                        let limit = self.shipper.config.heartbeat * MISSED_HEARTBEATS_MAX;
                         return Err(ShipError::Silent { what: "say anything", limit });
                     }
                 }
             }
-            if !subscriber.knows_cells && self.shipper.jurisdictions.cell().is_some() {
+            if !subscriber.supports_cells && self.shipper.jurisdictions.cell().is_some() {
                 return Err(ShipError::OneCell);
             }
             self.send_changes().await?;
@@ -314,7 +319,7 @@ impl<'a> ReplicaStream<'a> {
     }
 
     /// Continues a freshness probe once the source's leadership check has finished.
-    fn on_confirmed(&mut self, leads: bool) {
+    fn on_leadership_checked(&mut self, leads: bool) {
         let Some(Probe::Confirming(stamp, _)) = self.probe.take() else {
             return;
         };
@@ -389,7 +394,7 @@ impl<'a> ReplicaStream<'a> {
             ReplicaMessage::Children { children } => {
                 // Register new children before continuing: the parent takes the reply to its next probe as proof that they are registered.
                 for child in self.subscriber.set_children(children) {
-                    self.record(child).await?;
+                    self.register_replica(child).await?;
                 }
             }
             ReplicaMessage::Echo { stamp } => {
@@ -469,7 +474,7 @@ impl<'a> ReplicaStream<'a> {
         debug_assert!(
             !shipper
                 .jurisdictions
-                .forbid(database, region, &shipper.config.regions),
+                .forbids_region(database, region, &shipper.config.regions),
             "pages of database {database} are about to leave for {region}"
         );
     }
@@ -507,7 +512,7 @@ impl<'a> ReplicaStream<'a> {
             }
         }
         for database in again {
-            self.subscriber.mark(database);
+            self.subscriber.mark_changed(database);
         }
         Ok(())
     }
@@ -538,7 +543,7 @@ impl<'a> ReplicaStream<'a> {
                     let term = self.term;
                     let message = SourceMessage::Transaction { term, transaction };
                     self.sender.feed(message).await?;
-                    self.subscriber.sent(database, next);
+                    self.subscriber.record_sent(database, next);
                     self.sent.insert(database, SendState::UpTo(next));
                     self.shipper.metrics.shipped.inc();
                     self.shipper.metrics.shipped_bytes.inc_by(bytes);
@@ -554,7 +559,7 @@ impl<'a> ReplicaStream<'a> {
             ImageEvent::Message(message) => message,
             ImageEvent::End(database, position) => {
                 self.sent.insert(database, SendState::UpTo(position));
-                self.subscriber.mark(database);
+                self.subscriber.mark_changed(database);
                 SourceMessage::ImageEnd { database }
             }
             ImageEvent::Failed(database) => {

@@ -1,7 +1,7 @@
 //! Encodes the messages for one replica, compresses them where that pays, and writes them to the connection.
 //!
 //! On a fast link, compressing is slower than sending. Single transactions are always compressed, because traffic between regions
-//! costs money. Bulk, which is images and missed transactions, is compressed only while the link is slower than
+//! costs money. Bulk data (images and transaction backlogs) is compressed only while the link is slower than
 //! [`FAST_BYTES_PER_SECOND`].
 //!
 //! A large message is encoded on a SQL thread, which may take long. Heartbeats continue meanwhile. Otherwise the replica would time
@@ -20,11 +20,11 @@ use tidemark_protocol::Term;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
-use super::error::{REPLICA_WAIT, ShipError};
+use super::error::{REPLICA_TIMEOUT, ShipError};
 use super::metrics::Metrics;
 use crate::stream::SourceMessage;
 
-/// After a message of this size the task yields. With a socket that never blocks it would otherwise keep its thread.
+/// The task yields after a message of this size, so that a socket that never blocks cannot monopolize a Tokio worker.
 const YIELD_BYTES: usize = 64 << 10;
 /// A message of this size is encoded on another thread.
 const LARGE_BYTES: usize = 1 << 20;
@@ -261,7 +261,7 @@ async fn with_timeout(
     bytes: usize,
     taken: impl Future<Output = Result<(), axum::Error>>,
 ) -> Result<(), ShipError> {
-    let limit = REPLICA_WAIT + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
+    let limit = REPLICA_TIMEOUT + Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64);
     let what = "take a message";
     let taken = timeout(limit, taken).await;
     let taken = taken.map_err(|_| ShipError::Silent { what, limit })?;
@@ -293,7 +293,7 @@ mod tests {
             sleep(Duration::from_secs(seconds as u64)).await;
             Ok(())
         });
-        let heartbeats = Heartbeats::new(Term(1), REPLICA_WAIT);
+        let heartbeats = Heartbeats::new(Term(1), REPLICA_TIMEOUT);
         let threads = Arc::new(InlineThreads);
         let metrics = Metrics::default();
         let mut sender = Sender::new(Box::pin(link), None, heartbeats, threads, metrics);
@@ -303,12 +303,12 @@ mod tests {
             .await
     }
 
-    /// With a fixed timeout, the replica would be sent the same transaction again and again, and get no later one.
+    /// With a fixed send timeout, a large transaction would time out and be resent forever on a slow link.
     #[tokio::test(start_paused = true)]
     async fn a_large_message_has_the_time_that_a_slow_link_needs_and_no_more() {
         let begun = Instant::now();
         send_at(SLOWEST_BYTES_PER_SECOND).await.expect("it is sent");
-        assert!(begun.elapsed() > REPLICA_WAIT);
+        assert!(begun.elapsed() > REPLICA_TIMEOUT);
         let late = send_at(SLOWEST_BYTES_PER_SECOND / 2).await;
         assert!(matches!(late, Err(ShipError::Silent { .. })), "{late:?}");
     }

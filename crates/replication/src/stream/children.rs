@@ -5,7 +5,7 @@ use tidemark_protocol::NodeId;
 use tidemark_protocol::node::ReplicaStatus;
 
 use super::{
-    StreamError, VOTER_URL_BYTES_MAX, at_most, get_region, get_url, put_region, put_url,
+    StreamError, VOTER_URL_BYTES_MAX, check_at_most, get_region, get_url, put_region, put_url,
     require_bytes,
 };
 
@@ -34,7 +34,7 @@ pub(super) fn put(to: &mut BytesMut, children: &[ReplicaStatus]) {
 pub(super) fn get(from: &mut Bytes) -> Result<Vec<ReplicaStatus>, StreamError> {
     let mut children = Vec::new();
     while !from.is_empty() {
-        at_most(children.len() + 1, CHILDREN_MAX)?;
+        check_at_most(children.len() + 1, CHILDREN_MAX)?;
         require_bytes(from, 5 * 8 + 1)?;
         let [node, databases, behind, confirm_lag_ms, round_trip_us] =
             [(); 5].map(|()| from.get_u64_le());

@@ -34,7 +34,7 @@ pub const CLOSE_UNRECORDED: u16 = 4002;
 pub enum Lineage {
     /// The source went through the state.
     Contains,
-    /// The source certainly lacks the state: it has gone back to an older one since.
+    /// The source certainly lacks the state, because it was rolled back to an older one.
     Lacks,
     /// The source cannot tell: the state is too old, or of an earlier epoch.
     #[serde(other)]

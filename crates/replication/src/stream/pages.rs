@@ -52,7 +52,7 @@ impl Pages {
         self.0.len()
     }
 
-    /// Whether the page numbers ascend from 1.
+    /// Checks that the page numbers are nonzero and strictly ascending.
     pub(super) fn validate(&self) -> Result<(), StreamError> {
         let mut previous = 0;
         for (PageNo(page), _) in self.iter() {

@@ -1,14 +1,12 @@
-//! The in-doubt retry: a request that may have run at a node whose answer did not arrive is sent once more.
+//! Retries a request that is in doubt: it may have run at the leader, but no response arrived.
 //!
-//! It goes to the node that leads by then, under the same request id. The cell remembers the ids of what it committed,
-//! so it does not run the request twice, and repeats the first answer. So a client that sends each request once gets
-//! its answer, even if the leader was stopped, killed or cut off while it worked.
+//! The retry goes to the current leader with the same request id. The cell stores the ids of committed requests, and replays the
+//! first response instead of running a request twice. So even a client that never retries survives the loss of the leader.
 //!
 //! - Only a success settles the outcome. An error proves nothing about the first try, which may still be in flight.
-//! - There is one retry, so that a request which crashes its node does not visit all nodes.
-//! - The retry goes only to a node that reports that it is ready: a proxy may accept connections for a node that is
-//!   gone.
-//! - A node that was elected meanwhile does not send the request to itself. There the outcome stays unknown.
+//! - There is only one retry, so that a request which crashes its node does not crash all nodes.
+//! - The target must pass a readiness probe, because a proxy may accept connections for a dead node.
+//! - If this node has become the leader itself, it does not retry, and the outcome stays unknown.
 
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
@@ -21,7 +19,7 @@ use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::leader_search::LeaderSearch;
 
-/// A response to SQL is shorter than this only if it answers a retry and the original was too large to store.
+/// A replayed SQL response shorter than this is a placeholder for an original that was too large to store.
 const ANSWER_BYTES_MIN: u64 = 60;
 
 /// Why a try returned no answer.

@@ -26,7 +26,7 @@ use crate::http::crc;
 use crate::trace;
 
 /// The interval of progress checks. A stall is detected after one to two intervals.
-const SILENCE_WAIT: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest transfer. It equals the default lifetime of a link.
 const TOTAL_MAX: Duration = Duration::from_secs(3600);
@@ -42,7 +42,7 @@ impl Forwarder {
     ) -> Result<Response, Failure> {
         let upstream = match route.remote_cell() {
             Some(cell) => {
-                self.remote_leader(cell, Deadline::after(SILENCE_WAIT))
+                self.remote_leader(cell, Deadline::after(STALL_TIMEOUT))
                     .await
             }
             None => route.upstream(),
@@ -94,7 +94,7 @@ impl Forwarder {
 async fn stalled(moved: &AtomicU64) {
     let mut before = moved.load(Ordering::Relaxed);
     loop {
-        sleep(SILENCE_WAIT).await;
+        sleep(STALL_TIMEOUT).await;
         let now = moved.load(Ordering::Relaxed);
         if now == before {
             return;

@@ -11,7 +11,7 @@ use tidemark_protocol::{Failure, FailureKind, headers};
 use tokio::time::timeout;
 
 use super::in_doubt::{ForwardError, InDoubt};
-use super::{Forwarded, Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_WAIT, unavailable};
+use super::{Forwarded, Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_TIMEOUT, unavailable};
 use crate::DatabaseRoute;
 use crate::http::header;
 use crate::http::options::RequestOptions;
@@ -22,7 +22,7 @@ const PROBE_AGE_MAX: Duration = Duration::from_millis(20);
 /// The outcome of sending a request to a cell.
 pub(crate) enum SendOutcome {
     Answered(Response),
-    /// Nothing ran, and the next try should go to this cell at once. `None`: the cell knows nothing of the database.
+    /// Nothing ran. Retry at once in the given cell. `None` means that the database is unknown to the cell that was tried.
     Redirect(Option<CellId>),
     /// Nothing ran. This is the answer if no leader is found.
     NotRun(Result<Response, Failure>),
@@ -71,7 +71,7 @@ impl Forwarder {
                 Ok(Forwarded::NotRun(Ok(answer))) if is_redirect(&answer) => {
                     let (head, body) = answer.into_parts();
                     // Read the response body, so that the connection can be reused.
-                    let _ = timeout(PROBE_WAIT, to_bytes(body, PROBE_BYTES_MAX)).await;
+                    let _ = timeout(PROBE_TIMEOUT, to_bytes(body, PROBE_BYTES_MAX)).await;
                     if let Some(next) = header::text(&head.headers, headers::CELL) {
                         return Ok(SendOutcome::Redirect(next.parse().ok()));
                     }

@@ -1,9 +1,7 @@
-//! A request body that can be withdrawn until the HTTP client begins to take it.
+//! A request body that can be withdrawn, to prove that a failed request did not run and is safe to retry.
 //!
-//! The HTTP client asks for the body only when it has a connection and is about to write. Until then the other node
-//! cannot have a whole request, so nothing can have run there. A caller that relies on this must withdraw the body,
-//! because the client may be about to ask. The client then gets an error, and the request ends unfinished. An empty
-//! body is never asked for, and proves nothing.
+//! The HTTP client first polls the body when it is connected and about to write. If the sender withdraws the body before that, the
+//! poll fails, so the other node never receives a complete request. An empty body is never polled, so it cannot be withdrawn.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,14 +11,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-const WHOLE: u8 = 0;
+const UNSENT: u8 = 0;
 const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 /// Wraps a body that is in memory.
 pub(crate) fn withdrawable(body: Bytes) -> (WithdrawableBody, BodyHandle) {
     // An empty body counts as taken from the start.
-    let state = if body.is_empty() { TAKEN } else { WHOLE };
+    let state = if body.is_empty() { TAKEN } else { UNSENT };
     let state = Arc::new(AtomicU8::new(state));
     let handle = BodyHandle(Arc::clone(&state));
     (WithdrawableBody { body, state }, handle)
@@ -49,7 +47,7 @@ impl BodyHandle {
 
 /// Sets the state to `outcome` unless it is decided already. Returns whether the state is now `outcome`.
 fn decide(state: &AtomicU8, outcome: u8) -> bool {
-    let decided = state.compare_exchange(WHOLE, outcome, Ordering::AcqRel, Ordering::Acquire);
+    let decided = state.compare_exchange(UNSENT, outcome, Ordering::AcqRel, Ordering::Acquire);
     decided.is_ok() || decided == Err(outcome)
 }
 

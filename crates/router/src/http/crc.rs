@@ -29,8 +29,8 @@ use crate::http::envelope::{self, Pieces};
 use crate::http::header::{self, FORWARDED_BY};
 
 const CRC_HEADER: HeaderName = HeaderName::from_static(headers::CRC_HEADER);
-/// An answer up to this size is in memory anyway, so its body gets a CRC.
-const HELD_BYTES_MAX: u64 = 1 << 30;
+/// The largest response whose body gets a CRC. Bodies of known size up to this limit are already in memory.
+const BUFFERED_BYTES_MAX: u64 = 1 << 30;
 
 /// Returns the part of a URL that the CRC covers.
 pub fn target(uri: &Uri) -> &str {
@@ -42,7 +42,7 @@ fn text(message_crc: MessageCrc) -> HeaderValue {
 }
 
 /// Reads the CRC that the sender declared.
-fn declared(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
+fn declared_crc(headers: &HeaderMap) -> Result<MessageCrc, CrcError> {
     let text = header::text(headers, CRC_HEADER);
     text.ok_or(CrcError::Missing)?.parse()
 }
@@ -77,7 +77,7 @@ where
     }
     let (head, body) = request.into_parts();
     let words = [head.method.as_str(), target(&head.uri)];
-    let checked = declared(&head.headers)
+    let checked = declared_crc(&head.headers)
         .and_then(|message_crc| message_crc.check_head(&words, header_pairs(&head.headers)));
     match checked {
         Ok(Some(crc)) => Arrival::Node(Request::from_parts(
@@ -85,12 +85,12 @@ where
             Body::new(CheckedBody::new(body, crc)),
         )),
         Ok(None) => Arrival::Node(Request::from_parts(head, Body::new(body))),
-        Err(damaged) => Arrival::Damaged(envelope::failure(&refused(damaged))),
+        Err(damaged) => Arrival::Damaged(envelope::failure(&corrupt_request(damaged))),
     }
 }
 
 /// Returns the failure for a damaged request, of which nothing ran.
-fn refused(damaged: CrcError) -> Failure {
+fn corrupt_request(damaged: CrcError) -> Failure {
     warn!(%damaged, "a request of another node is not what it sent");
     let text = format!("the request was damaged on its way from node to node: {damaged}");
     Failure::unavailable(text)
@@ -101,7 +101,7 @@ pub fn as_failure(error: &axum::Error) -> Option<Failure> {
     let mut cause = error.source();
     while let Some(error) = cause {
         if let Some(damaged) = error.downcast_ref::<CrcError>() {
-            return Some(refused(*damaged));
+            return Some(corrupt_request(*damaged));
         }
         cause = error.source();
     }
@@ -114,7 +114,7 @@ pub async fn add_to_response(response: Response) -> Response {
 
     let (mut head, body) = response.into_parts();
     let is_held = body.size_hint().exact();
-    let is_held = is_held.is_some_and(|bytes| bytes <= HELD_BYTES_MAX);
+    let is_held = is_held.is_some_and(|bytes| bytes <= BUFFERED_BYTES_MAX);
     let (body, crc) = if is_held {
         let mut stream = body.into_data_stream();
         let mut pieces = Vec::new();
@@ -144,7 +144,7 @@ pub fn check_response<B>(
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {
-    let crc = declared(headers)?.check_head(&[status.as_str()], header_pairs(headers))?;
+    let crc = declared_crc(headers)?.check_head(&[status.as_str()], header_pairs(headers))?;
     headers.remove(CRC_HEADER);
     Ok(match crc {
         Some(crc) => Body::new(CheckedBody::new(body, crc)),

@@ -14,7 +14,7 @@ use crate::http::header::{self, NODE_ENCODING, NODE_LENGTH};
 
 /// HTTP allows zstd a window of 8 MiB (RFC 9659).
 pub const ZSTD_WINDOW_LOG_MAX: u32 = 23;
-/// The task yields after each piece of this size, so it needs no other thread.
+/// The task yields after decompressing this many bytes, so it does not block its Tokio worker.
 const PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// Restores the headers and the body that the other node's CRC covers.

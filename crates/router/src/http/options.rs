@@ -32,8 +32,8 @@ pub struct RequestOptions {
     pub forwarded: bool,
     /// The deadline only limits the time to reach the leader, which then works for as long as it makes progress.
     pub is_open_ended: bool,
-    /// The router looks for the database's cell, and checks the token itself. So a database that this node lacks is no reason to
-    /// refuse the request.
+    /// Set while the router searches the cells for the database. The router then checks the token, so a handler must not deny access
+    /// merely because this node lacks the database.
     pub is_searching: bool,
 }
 
@@ -46,7 +46,7 @@ impl RequestOptions {
     /// Like [`Self::read`], with `time` as the deadline of a request that names none.
     pub fn read_within(time: Duration, from: &HeaderMap) -> Result<Self, Failure> {
         let bad = |text: String| Failure::new(FailureKind::BadBookmark, text);
-        let session = plain(from.get(BOOKMARK), headers::BOOKMARK);
+        let session = value_text(from.get(BOOKMARK), headers::BOOKMARK);
         let session = session.map_err(|failure| bad(failure.message))?;
         let session = session.map(str::parse::<ReadContract>).transpose();
         Self::read_in(session.map_err(|error| bad(error.to_string()))?, time, from)
@@ -84,7 +84,7 @@ impl RequestOptions {
                 is_searching: false,
             });
         }
-        let (read, freshness) = contract(session, wish(from)?)?;
+        let (read, freshness) = contract(session, read_header(from)?)?;
         let deadline = match text(from, headers::DEADLINE)? {
             Some(text) => deadline(text)?,
             None => time,
@@ -99,7 +99,7 @@ impl RequestOptions {
         };
         let request: Option<RequestId> = parsed(from, headers::REQUEST_ID)?;
         if request.is_some_and(|request| request.to_bytes() == [0; 16]) {
-            // Records use the nil UUID for "no id", so a retry under it would not be recognised.
+            // Transaction records use the nil UUID for "no id", so a retry under it would not be recognised.
             return Err(invalid(headers::REQUEST_ID, "the nil UUID names nothing"));
         }
         Ok(Self {
@@ -143,7 +143,7 @@ impl RequestOptions {
     }
 
     /// Returns the deadline for the leader's work. Fails if the request's deadline has passed.
-    pub fn for_work(&self) -> Result<Deadline, Failure> {
+    pub fn work_deadline(&self) -> Result<Deadline, Failure> {
         let left = self.left()?;
         Ok(match self.is_open_ended {
             true => Deadline::after(LONG_WORK_MAX),
@@ -151,7 +151,7 @@ impl RequestOptions {
         })
     }
 
-    /// Waits for `work` until the deadline. It must change nothing, since a timeout claims that nothing ran.
+    /// Waits for `work` until the deadline. `work` must be read-only, because the timeout error reports that nothing ran.
     pub async fn within_deadline<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -163,7 +163,7 @@ impl RequestOptions {
 }
 
 /// Reads `tidemark-read`, which may be spread over several lines.
-fn wish(from: &HeaderMap) -> Result<ReadHeader, Failure> {
+fn read_header(from: &HeaderMap) -> Result<ReadHeader, Failure> {
     let lines = from.get_all(headers::READ).into_iter();
     let lines: Option<Vec<_>> = lines.map(|line| line.to_str().ok()).collect();
     let Some(lines) = lines else {
@@ -172,8 +172,8 @@ fn wish(from: &HeaderMap) -> Result<ReadHeader, Failure> {
     if lines.is_empty() {
         return Ok(ReadHeader::default());
     }
-    let wish = lines.join(",").parse();
-    wish.map_err(|error| {
+    let read_header = lines.join(",").parse();
+    read_header.map_err(|error| {
         if let ReadWishError::Bookmark(error) = error {
             Failure::new(FailureKind::BadBookmark, error.to_string())
         } else {
@@ -182,12 +182,12 @@ fn wish(from: &HeaderMap) -> Result<ReadHeader, Failure> {
     })
 }
 
-/// Combines the session's contract with what `tidemark-read` asks for.
+/// Combines the session's read consistency level with the options in the `tidemark-read` header.
 fn contract(
     session: Option<ReadContract>,
-    wish: ReadHeader,
+    read_header: ReadHeader,
 ) -> Result<(ReadContract, Freshness), Failure> {
-    let session = match (session, wish.bookmark) {
+    let session = match (session, read_header.bookmark) {
         (Some(_), Some(bookmark)) => {
             let reason = format!("bookmark={bookmark} comes beside a session, which has its own");
             return Err(invalid(headers::READ, reason));
@@ -195,11 +195,11 @@ fn contract(
         (session, bookmark) => session.or(bookmark.map(ReadContract::Bookmark)),
     };
     // Without a session, any node that meets the staleness bound may answer.
-    let read = session.unwrap_or(match wish.freshness {
+    let read = session.unwrap_or(match read_header.freshness {
         Freshness::MaxStaleness(_) => ReadContract::FirstUnconstrained,
         Freshness::Any | Freshness::Linearizable | Freshness::At(_) => ReadContract::Primary,
     });
-    Ok((read, wish.freshness))
+    Ok((read, read_header.freshness))
 }
 
 /// Returns the failure for a request whose time ended before anything ran.
@@ -232,10 +232,10 @@ fn parsed<T: FromStr<Err: std::fmt::Display>>(
 }
 
 fn text<'h>(from: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Failure> {
-    plain(from.get(name), name)
+    value_text(from.get(name), name)
 }
 
-fn plain<'h>(value: Option<&'h HeaderValue>, name: &str) -> Result<Option<&'h str>, Failure> {
+fn value_text<'h>(value: Option<&'h HeaderValue>, name: &str) -> Result<Option<&'h str>, Failure> {
     match value.map(HeaderValue::to_str) {
         None => Ok(None),
         Some(Ok(text)) => Ok(Some(text.trim_ascii())),

@@ -1,4 +1,4 @@
-//! One try in a cluster of one cell.
+//! One iteration of the router's retry loop, in a cluster of one cell.
 //!
 //! 1. Try the request here, unless only the leader can run it and another node leads. An answer ends the request.
 //! 2. If this node does not know the database, a leader elsewhere may: go to step 4. If there is none and this node is
@@ -10,7 +10,7 @@
 //! 6. Otherwise return the other node's answer, or the failure. An unknown outcome stays unknown.
 //!
 //! Some requests start over in one more case ([`ExtraRetry`]). Unlike with several cells, a forwarded request is never redirected,
-//! and the forwarder does the in-doubt retry.
+//! and the forwarder itself retries a request that may have run.
 
 use tidemark_protocol::{Failure, FailureKind, Why};
 
@@ -89,7 +89,7 @@ impl<R: Routable> Search<'_, R> {
             .await;
         match forwarded {
             Ok(Forwarded::NotRun(outcome)) => Ok(TryOutcome::NoLeader(outcome)),
-            Ok(Forwarded::Answered(response)) => Ok(self.answered(response, waited)),
+            Ok(Forwarded::Answered(response)) => Ok(self.finish_with(response, waited)),
             Err(failure) if retry == Some(ExtraRetry::AnyForwardingFailure) => {
                 Ok(TryOutcome::Failed(failure))
             }

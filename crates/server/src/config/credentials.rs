@@ -33,7 +33,7 @@ pub(super) fn fill_in_data_key(config: &mut Config, folder: &Path) {
     clippy::disallowed_methods,
     reason = "secrets are not on the node's disk"
 )]
-pub(super) fn fill_in(config: &mut Config, folder: &Path) {
+pub(super) fn apply_defaults(config: &mut Config, folder: &Path) {
     let file = |name| Some(folder.join(name));
     if config.tls_cert.is_none() && config.tls_key.is_none() {
         config.tls_cert = file(CERTIFICATE);

@@ -1,8 +1,8 @@
-//! The table of all settings, from which [`Settings`] and [`Config`] are made.
+//! The table of all settings. A macro generates [`Settings`] and [`Config`] from it.
 //!
-//! The flag `--stop-deadline`, the variable `TIDEMARK_STOP_DEADLINE` and the key `stop-deadline` of the file are one row. Its
-//! comment is the help. A row reads `setting: type as written => field of Config: type = default`, and may end with the values
-//! that are allowed, as a `number`, in `seconds` or in `milliseconds`.
+//! Each row defines a flag (`--stop-deadline`), an environment variable (`TIDEMARK_STOP_DEADLINE`) and a configuration file key
+//! (`stop-deadline`). Its doc comment is the help text. The syntax is `setting: parsed type => Config field: type =
+//! default`, optionally followed by the allowed range as a `number`, in `seconds` or in `milliseconds`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -22,18 +22,18 @@ pub(crate) enum Problem {
         "listen: {listen} can be reached from other machines and no token is set: set token-file, \
          or listen on a loopback address"
     )]
-    OpenToAll { listen: SocketAddr },
+    PublicWithoutToken { listen: SocketAddr },
     #[error(
         "allow-origin: * without a token lets every web page use this node: name the origins, or set token-file"
     )]
-    OpenToAllPages,
+    AnyOriginWithoutToken,
     #[error("apps-file: is set and no token is, so users could also run any SQL: set token-file")]
     AppsWithoutTokens,
     #[error(
         "listen: {listen} can be reached from other machines and no cluster secret is set: anybody \
          could follow the databases; set cluster-secret-file, or listen on a loopback address"
     )]
-    OpenStream { listen: SocketAddr },
+    PublicWithoutSecret { listen: SocketAddr },
     #[error(
         "replica-secret: is set, and no cluster secret is: a voter needs both; set cluster-secret-file"
     )]
@@ -95,7 +95,7 @@ pub(crate) enum Problem {
         "history-dir: is set, but a node with a data key keeps its history in its data directory, beside the wrapped key: \
          move the folder to `archive` there, or link or mount it there"
     )]
-    HistoryApartFromKey,
+    HistoryDirWithDataKey,
     #[error("{setting}: is set, and backup is not")]
     NoStore { setting: &'static str },
     #[error("backup: '{got}' is no URL: write s3://BUCKET/PREFIX, or file:///FOLDER for a folder")]
@@ -139,7 +139,7 @@ impl Config {
     }
 
     /// Whether clients need no token.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn needs_no_token(&self) -> bool {
         self.token.is_none() && self.token_file.is_none() && self.token_key_file.is_none()
     }
 
@@ -147,19 +147,19 @@ impl Config {
     pub(crate) fn validate(&self, role: Role) -> Result<(), Problems> {
         let mut problems = Vec::new();
         let listen = self.listen;
-        let is_open = self.is_open();
+        let is_open = self.needs_no_token();
         if is_open && self.origins.iter().any(Origin::is_any) {
-            problems.push(Problem::OpenToAllPages);
+            problems.push(Problem::AnyOriginWithoutToken);
         }
         if is_open && self.apps_file.is_some() && self.test_users.is_none() {
             problems.push(Problem::AppsWithoutTokens);
         }
         if !listen.ip().is_loopback() {
             if is_open {
-                problems.push(Problem::OpenToAll { listen });
+                problems.push(Problem::PublicWithoutToken { listen });
             }
             if role == Role::Primary && !self.has_cluster_secret() {
-                problems.push(Problem::OpenStream { listen });
+                problems.push(Problem::PublicWithoutSecret { listen });
             }
         }
         match &self.advertise {
@@ -235,7 +235,7 @@ impl Config {
             problems.push(Problem::TwoDataKeys);
         }
         if role == Role::Primary && self.history_dir.is_some() && self.has_data_key() {
-            problems.push(Problem::HistoryApartFromKey);
+            problems.push(Problem::HistoryDirWithDataKey);
         }
         self.validate_backup(&mut problems);
         if let Some(url) = &self.otlp_endpoint {

@@ -1,7 +1,7 @@
-//! Whether a data directory is encrypted, and with which key.
+//! Manages the encryption of a data directory and the rotation of its key.
 //!
-//! Two lines of `node.toml` record that, and are not encrypted. They are durable before the first encrypted file is written. A
-//! release without encryption refuses the file, and shows the first of these lines with its comment.
+//! The plaintext file `node.toml` has two lines for this: `encrypted` and `wrapped-key`. They are synced before any file is
+//! encrypted. Older releases fail to parse them, and their error quotes the first line, whose comment explains the problem.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -23,7 +23,7 @@ use tracing::{error, info};
 use crate::node_keys;
 
 /// The pause before a failed key rotation is retried, and the number of failures per log line.
-const TRY_EVERY: Duration = Duration::from_secs(2);
+const ROTATION_RETRY_DELAY: Duration = Duration::from_secs(2);
 const TRIES_PER_WARNING: u64 = 30;
 
 /// The content of `node.toml`.
@@ -134,7 +134,7 @@ impl NodeFile {
 }
 
 /// Fails if a folder has encrypted files, although no `node.toml` marks it as encrypted.
-fn check_plain(folder: &DiskPath) -> anyhow::Result<()> {
+fn check_unencrypted(folder: &DiskPath) -> anyhow::Result<()> {
     if let Some(file) = find_encrypted_file(folder) {
         bail!(
             "'{file}' is encrypted, and '{folder}' lacks the {IDENTITY} that has its wrapped key: use the whole data directory, or \
@@ -168,7 +168,7 @@ impl Encryption {
                 keys.as_ref(),
                 "--data-key-file or --data-key-command",
             )?,
-            None => check_plain(plain).map(|()| None)?,
+            None => check_unencrypted(plain).map(|()| None)?,
         };
         let Some(keys) = keys else { return Ok(None) };
         ensure!(
@@ -190,7 +190,7 @@ impl Encryption {
     }
 
     /// Encrypts the remaining plaintext files. Returns `false` if `keep_going` stopped it early. This call blocks.
-    pub(crate) fn complete(
+    pub(crate) fn encrypt_remaining(
         &self,
         own: Incarnation,
         keep_going: impl FnMut() -> bool,
@@ -201,7 +201,7 @@ impl Encryption {
         }
         let doing = || format!("encrypt '{directory}'");
         let files = PlainFiles::of(directory).with_context(doing)?;
-        check_history(&files, directory, own).with_context(doing)?;
+        check_history_owner(&files, directory, own).with_context(doing)?;
         if files.count() > 0 {
             file.set(Extent::Partly, &self.key, &self.keys);
             file.write(directory)?;
@@ -224,7 +224,8 @@ impl Encryption {
 
     /// Rewraps the data key with the first of `keys`. A crash leaves the old wrapping or the new one.
     ///
-    /// `keys` must include the current key. Otherwise a key file that was overwritten by mistake would invalidate the operator's saved key.
+    /// `keys` must include the current key. Otherwise, overwriting the key file by mistake would rotate to a key that the operator
+    /// has not backed up.
     fn wrap_with(&self, keys: &NodeKeys) -> anyhow::Result<()> {
         let (mut file, key) = (self.file()?, keys.fingerprint());
         file.unlock(&self.plain, Some(keys), "the changed file")?;
@@ -241,7 +242,7 @@ impl Encryption {
 
     /// Keeps the data key wrapped with the node's first key, and watches the key file at `path` for changes. A rotation that fails,
     /// as on a full disk, is retried.
-    pub(crate) async fn follow(&self, path: Option<&Path>) -> Infallible {
+    pub(crate) async fn watch_key_file(&self, path: Option<&Path>) -> Infallible {
         let (sender, mut wanted) = watch::channel(Ok(self.keys.clone()));
         let read = async {
             // Watch only a regular file, because a pipe can be read only once.
@@ -272,7 +273,9 @@ impl Encryption {
                     let error = format!("{error:#}");
                     error!(%error, "the data directory still needs its former key: keep that among the node's keys");
                 }
-                let is_changed = timeout(TRY_EVERY, wanted.changed()).await.is_ok();
+                let is_changed = timeout(ROTATION_RETRY_DELAY, wanted.changed())
+                    .await
+                    .is_ok();
                 failures = if is_changed { 0 } else { failures + 1 };
             }
         };
@@ -283,8 +286,12 @@ impl Encryption {
     }
 }
 
-/// Fails if encrypting these files would lock another node out of its history.
-fn check_history(files: &PlainFiles, directory: &DiskPath, own: Incarnation) -> anyhow::Result<()> {
+/// Fails if the history folder belongs to another node, which could no longer read it once it is encrypted.
+fn check_history_owner(
+    files: &PlainFiles,
+    directory: &DiskPath,
+    own: Incarnation,
+) -> anyhow::Result<()> {
     let (history, own) = (directory.join(ARCHIVE), own.to_string());
     let owner = history.join(OWNER);
     ensure!(
@@ -294,8 +301,8 @@ fn check_history(files: &PlainFiles, directory: &DiskPath, own: Incarnation) -> 
     Ok(())
 }
 
-/// Returns `folder` on a disk that decrypts it if needed. It may be a data directory, its history, its set-aside copies, or any other
-/// folder. `flag` names the keys' option in errors.
+/// Returns a path to `folder` whose reads are decrypted, if it is an encrypted data directory or that directory's history or
+/// set-aside folder. `flag` is the command-line option that key errors should name.
 pub fn unlock_folder(
     folder: &DiskPath,
     keys: Option<&NodeKeys>,
@@ -312,7 +319,7 @@ pub fn unlock_folder(
         Ok(Some(file)) if file.record.is_some() => file,
         Err(error) if find_encrypted_file(folder).is_some() => return Err(error),
         // Ignore a bad `node.toml` in an unencrypted folder: the command that reads the folder reports its problems.
-        Ok(_) | Err(_) => return check_plain(folder).map(|()| folder.clone()),
+        Ok(_) | Err(_) => return check_unencrypted(folder).map(|()| folder.clone()),
     };
     ensure!(
         !file.is_partly_encrypted(),
@@ -364,10 +371,12 @@ mod tests {
         let encryption = Encryption::unlock(plain, None, Some(keys()))
             .unwrap()
             .unwrap();
-        let refused = encryption.complete(Incarnation(2), || true).unwrap_err();
+        let refused = encryption
+            .encrypt_remaining(Incarnation(2), || true)
+            .unwrap_err();
         assert!(format!("{refused:#}").contains("another data directory"));
         assert_eq!(find_encrypted_file(plain), None);
-        assert!(encryption.complete(owner, || true).unwrap());
+        assert!(encryption.encrypt_remaining(owner, || true).unwrap());
     }
 
     #[tokio::test(start_paused = true)]
@@ -382,11 +391,15 @@ mod tests {
         encryption.wrap_with(&new).unwrap_err();
         let obstacle = plain.join("node.toml.new");
         obstacle.create_dir().unwrap();
-        let mut following = std::pin::pin!(encryption.follow(None));
-        timeout(3 * TRY_EVERY, &mut following).await.unwrap_err();
+        let mut following = std::pin::pin!(encryption.watch_key_file(None));
+        timeout(3 * ROTATION_RETRY_DELAY, &mut following)
+            .await
+            .unwrap_err();
         unlock_folder(plain, Some(&keys()), "").unwrap();
         obstacle.remove_dir().unwrap();
-        timeout(3 * TRY_EVERY, &mut following).await.unwrap_err();
+        timeout(3 * ROTATION_RETRY_DELAY, &mut following)
+            .await
+            .unwrap_err();
         unlock_folder(plain, Some(&new), "").unwrap();
     }
 
@@ -404,10 +417,16 @@ mod tests {
         let (first, mut is_first) = (unlock().unwrap().unwrap(), true);
         let own = Incarnation(1);
         let keep_going = || std::mem::take(&mut is_first);
-        assert!(!first.complete(own, keep_going).unwrap());
+        assert!(!first.encrypt_remaining(own, keep_going).unwrap());
         let refused = unlock_folder(plain, Some(&keys()), "").unwrap_err();
         assert!(refused.to_string().contains("partly"), "{refused}");
-        assert!(unlock().unwrap().unwrap().complete(own, || true).unwrap());
+        assert!(
+            unlock()
+                .unwrap()
+                .unwrap()
+                .encrypt_remaining(own, || true)
+                .unwrap()
+        );
         let encrypted = unlock_folder(plain, Some(&keys()), "").unwrap();
         for name in ["chain", "applied"] {
             assert_eq!(encrypted.join(name).read().unwrap(), b"# plain");

@@ -82,7 +82,8 @@ impl Buffer {
         self.trim(context, 1);
     }
 
-    /// Lets a consumer with a table filter fill the gap after `at` for all tables, unless the last fill still runs or did not fit.
+    /// Whether a consumer with a table filter may replay all tables to fill the gap after `at`. Refused until the previous such
+    /// replay's first entry is buffered.
     pub(super) fn claim_fill(&self, at: Position) -> bool {
         let mut claimed = self.claimed.lock();
         let is_free = claimed.is_none_or(|last| matches!(self.after(last), Lookup::Entry(_)));
@@ -130,7 +131,7 @@ impl Buffer {
             .partition_point(|it| at.reached(&it.header.next))
     }
 
-    /// Moves the head without entries.
+    /// Sets `head` to `to` without adding entries for the skipped transactions.
     pub(super) fn jump(&mut self, to: Position) {
         // Drop all entries unless `to` is at or after the head in the same epoch, because it may not descend from them.
         let follows = |head: Position| head == to || (head.epoch == to.epoch && head.seq < to.seq);

@@ -1,6 +1,6 @@
-//! Makes the entries that the buffer lacks, for one consumer: a snapshot, a net change, or transactions from the history.
+//! Catch-up builds the changes that a consumer needs and the shared buffer lacks: a snapshot, a net change, or past transactions.
 //!
-//! A catch-up is a separate task, so it releases its view and its permit even if the consumer is never polled again.
+//! It runs as its own task, so it releases its SQLite snapshot and concurrency permit even if the consumer is never polled again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,13 +86,13 @@ impl CatchUp {
 }
 
 impl Producer {
-    pub(super) async fn present_snapshot(
+    pub(super) async fn send_current_snapshot(
         self,
         present: CurrentView,
         _permit: Permit,
     ) -> Result<(), Failure> {
         let selection = Arc::clone(&self.selection);
-        self.make_one(move |job| {
+        self.produce_entry(move |job| {
             // The braces move all of `present` into the closure, not only its view, so that the database stays open.
             let CurrentView { view, .. } = &{ present };
             snapshot(job, &selection, view.position(), &pages::of_view(job, view))
@@ -100,23 +100,27 @@ impl Producer {
         .await
     }
 
-    pub(super) async fn past_snapshot(self, at: Position) -> Result<(), Failure> {
+    pub(super) async fn send_past_snapshot(self, at: Position) -> Result<(), Failure> {
         let (past, _permit) = self.past(at, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
         let state = past.state(self.selection.database, at).await?;
         let selection = Arc::clone(&self.selection);
-        self.make_one(move |job| snapshot(job, &selection, at, &pages::of_past(job, &*state)))
+        self.produce_entry(move |job| snapshot(job, &selection, at, &pages::of_past(job, &*state)))
             .await
     }
 
     /// Produces the net change between two states. With `guesses_renames` it detects renames as 0.2.0 did.
-    pub(super) async fn net(self, header: Header, guesses_renames: bool) -> Result<(), Failure> {
+    pub(super) async fn send_net_change(
+        self,
+        header: Header,
+        guesses_renames: bool,
+    ) -> Result<(), Failure> {
         let (past, _permit) = self.past(header.base, self.context.config.wait_max).await?;
         self.context.metrics.replays.inc();
         let old = past.state(self.selection.database, header.base).await?;
         let new = past.state(self.selection.database, header.next).await?;
         let selection = Arc::clone(&self.selection);
-        self.make_one(move |job| {
+        self.produce_entry(move |job| {
             let differing = differing_pages(old.hashes(), new.hashes());
             let (old, new) = (pages::of_past(job, &*old), pages::of_past(job, &*new));
             let ChangesRequest { format, tables, .. } = &selection.request;
@@ -158,7 +162,7 @@ impl Producer {
             is_for_others,
             selection: Arc::clone(selection),
         };
-        while let Some(send_slot) = self.send_slot().await {
+        while let Some(send_slot) = self.wait_for_capacity().await {
             let at = replaying.replay.position();
             let is_buffered = !matches!(buffer.borrow().after(at), Lookup::Gap);
             let must_yield = slice_ends.is_some_and(|end| Instant::now() >= end)
@@ -219,7 +223,7 @@ impl Producer {
         Ok((past, self.context.replays.take(wait_max).await?))
     }
 
-    async fn make_one(
+    async fn produce_entry(
         &self,
         make: impl FnOnce(&Job) -> Result<Entry, Failure> + Send + 'static,
     ) -> Result<(), Failure> {
@@ -235,7 +239,7 @@ impl Producer {
     }
 
     /// Waits for capacity in the channel to the consumer. Returns `None` if the replay must stop and release its permit.
-    async fn send_slot(&self) -> Option<mpsc::Permit<'_, Batch>> {
+    async fn wait_for_capacity(&self) -> Option<mpsc::Permit<'_, Batch>> {
         for _ in 0..IDLE_PERIODS_MAX {
             match timeout(self.context.config.replay_idle, self.batches.reserve()).await {
                 Ok(send_slot) => return send_slot.ok(),

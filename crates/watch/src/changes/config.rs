@@ -15,8 +15,8 @@ pub struct ChangesConfig {
     pub buffer_bytes: usize,
     /// The size limit of the pages queued for one decoder. Beyond it the decoder skips them, and consumers use the history.
     pub inbox_bytes: usize,
-    /// Temporary files leave this much disk space free, so that the history can still be written. Snapshots leave twice as much,
-    /// because below that old history is removed.
+    /// The disk space that temporary files must leave free for writing the history. Snapshot files must leave twice as much, because
+    /// the node starts deleting old history at that level.
     pub free_bytes_min: u64,
     /// Caps `free_bytes_min` on a small disk, at the disk's size divided by this number.
     pub free_part_min: u64,

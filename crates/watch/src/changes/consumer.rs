@@ -20,7 +20,7 @@ use super::entry::{Entry, Header};
 use super::selection::{EntryReader, Selection, heartbeat, late_heartbeat, lost, with_stale};
 
 /// How long an established stream waits for a replay permit. A new stream is refused much sooner.
-const PERMIT_WAIT_MAX: Duration = Duration::from_secs(600);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) struct Consumer {
     context: Arc<Context>,
@@ -47,7 +47,8 @@ impl Consumer {
     /// Waits for the next item of the stream. The call is not safe to cancel.
     pub(super) async fn next(&mut self) -> Result<Item, Stop> {
         let mut item = self.next_item().await.map_err(|failure| {
-            // Forward only up to the buffer's head, which is evicted last, and then resume locally. Net changes never use the buffer.
+            // If the leader must take over, it serves only up to the newest buffered position, from which this node can resume. Net
+            // changes never use the buffer, so they are forwarded entirely.
             let buffer = self.buffer.borrow();
             let takes_over = buffer.ended.is_none() && !self.selection.request.net;
             let head = buffer.head.filter(|_| takes_over);
@@ -57,7 +58,7 @@ impl Consumer {
             forward_or_fail(&self.context, self.selection.database, failure, until)
         })?;
         self.must_send_start = false;
-        self.permit_wait = PERMIT_WAIT_MAX;
+        self.permit_wait = PERMIT_TIMEOUT;
         let stale = self.buffer.borrow().stale;
         if let (Item::Changes { json, .. }, Some(reason)) = (&mut item, stale) {
             *json = with_stale(json, reason).into();
@@ -142,8 +143,8 @@ impl Consumer {
         {
             return Err(lost(until.into()));
         }
-        if self.selection.counts_guessed_renames(&entry, self.cursor) {
-            let work = |task: Producer| task.net(entry.header, true);
+        if self.selection.needs_legacy_renames(&entry, self.cursor) {
+            let work = |task: Producer| task.send_net_change(entry.header, true);
             self.catch_up = Some(CatchUp::spawn(&self.context, &self.selection, work));
             self.fetched.clear();
             return Ok(None);
@@ -156,10 +157,12 @@ impl Consumer {
         let at = self.position();
         let net_until = selection.request.until.filter(|_| selection.request.net);
         self.catch_up = Some(if self.cursor.is_in_snapshot() {
-            CatchUp::spawn(context, selection, |task| task.past_snapshot(at))
+            CatchUp::spawn(context, selection, |task| task.send_past_snapshot(at))
         } else if let Some(until) = net_until {
             let header = Header::between(at, until.claimed());
-            CatchUp::spawn(context, selection, |task| task.net(header, false))
+            CatchUp::spawn(context, selection, |task| {
+                task.send_net_change(header, false)
+            })
         } else {
             match buffer.borrow().after(at) {
                 Lookup::Entry(entry) if selection.can_share(entry) => {
@@ -182,11 +185,12 @@ impl Consumer {
             // Boxed, to keep the future of an idle consumer small.
             Box::pin(
                 self.context
-                    .run(move |job| selection.part(&reading, &job.context.answer_bytes)),
+                    .run(move |job| selection.next_message(&reading, &job.context.answer_bytes)),
             )
             .await?
         } else {
-            self.selection.part(&reading, &self.context.answer_bytes)?
+            self.selection
+                .next_message(&reading, &self.context.answer_bytes)?
         };
         reading.sent += count;
         self.reading = cursor.inside.map(|_| reading);

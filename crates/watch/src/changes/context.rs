@@ -20,7 +20,7 @@ use super::past::Past;
 use crate::heartbeats::Heartbeats;
 use crate::{Copies, OpenCopy};
 
-/// The longest that one job may hold a view.
+/// The timeout of one job, which limits how long it holds a SQLite snapshot.
 const JOB_TIME_MAX: Duration = Duration::from_secs(600);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

@@ -1,8 +1,8 @@
-//! The task that decodes one database's transactions into the buffer of its change streams.
+//! The task that decodes one database's transactions into row changes, and buffers them for change streams.
 //!
-//! It works in rounds. A round takes a view, and then the batches that led to it. The inbox receives a batch before any view shows
-//! it, so none is missing unless the copy jumped or the inbox overflowed. In those cases the decoder restarts at the current state.
-//! Later batches wait for the next round, so no change is sent before its state can be read.
+//! Each round opens a view (a read snapshot), and takes the transactions up to that state from the inbox queue. Transactions are
+//! queued before any view shows them, so none is missing unless the inbox overflowed or the local copy skipped to another state. Then
+//! the decoder restarts at the current state. Newer transactions wait for the next round, so no change is sent before it is readable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ use super::past::differing_pages;
 use super::selection::Selection;
 use crate::{CopyInfo, OpenCopy};
 
-/// A decoder is busy if it finds work this soon after a round, twice in a row. It then waits for the timer's next tick, because
-/// waking threads and consumers for each transaction would slow the writes.
+/// If new work arrives within this time after two rounds in a row, the decoder sleeps this long to batch it. Waking threads and
+/// consumers for every transaction would slow down writes.
 const BUSY_WITHIN: Duration = Duration::from_micros(400);
 /// The pause before a copy that cannot be read is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -107,7 +107,6 @@ impl Decoders {
 
 struct Decoder {
     context: Arc<Context>,
-    /// The UUID.
     database: DatabaseId,
     local_id: LocalId,
     format: Format,
@@ -232,7 +231,7 @@ impl Decoder {
         let mut was_soon = false;
         loop {
             let (is_first, head) = (encoder.is_none(), self.buffer.borrow().head);
-            let outcome = self.round(encoder.take()).await;
+            let outcome = self.decode_round(encoder.take()).await;
             match outcome {
                 Ok(next) => (encoder, failing) = (Some(next), None),
                 Err(failure) => {
@@ -267,7 +266,7 @@ impl Decoder {
     }
 
     /// Advances the buffer to the copy's current state. The encoder is at the buffer's head, before and after.
-    async fn round(self: &Arc<Self>, encoder: Option<Encoder>) -> Result<Encoder, Failure> {
+    async fn decode_round(self: &Arc<Self>, encoder: Option<Encoder>) -> Result<Encoder, Failure> {
         let copy = self.context.open(self.database).await?;
         let this = Arc::clone(self);
         let work = move |job: &Job| {
@@ -304,7 +303,8 @@ impl Decoder {
                 self.decode(job, &mut encoder, &new.view, &batches)?;
                 return Ok(encoder);
             }
-            // The inbox overflowed meanwhile. Skip ahead by the differing pages: while all tables were reread, it would overflow again.
+            // The inbox overflowed. Skip ahead using only the differing pages: rereading all tables is so slow that it would overflow
+            // again.
             let differing = differing_pages(&old.view.known_hashes(), &new.view.known_hashes());
             encoder.skip(
                 (

@@ -164,8 +164,8 @@ fn push(entry: &mut EntryBuilder<'_>, change: Change<'_>, format: Format) -> Res
     let mut push_row = |op, row: Row<'_>, before: Option<Row<'_>>, after: Option<Row<'_>>| {
         let long = LongRows::of([before, after]);
         entry.push(&row.table.name, long, |out| match format {
-            Format::Tidemark => tidemark(out, op, row, [before, after]),
-            Format::Debezium => debezium(out, op, row, [before, after]),
+            Format::Tidemark => write_tidemark(out, op, row, [before, after]),
+            Format::Debezium => write_debezium(out, op, row, [before, after]),
         })
     };
     let name = |table: &Table| table.name.clone();
@@ -214,50 +214,50 @@ fn schema(before: Option<&Table>, after: &Table, added: usize) -> wire::Change {
 
 const IMAGE_KEYS: [&[u8]; 2] = [br#","before":"#, br#","after":"#];
 
-fn tidemark(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>; 2]) {
+fn write_tidemark(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>; 2]) {
     out.extend_from_slice(br#"{"op":"#);
     json::string(out, op);
     out.push(b',');
-    table_and_key(out, row, Format::Tidemark);
+    write_table_and_key(out, row, Format::Tidemark);
     for (key, image) in IMAGE_KEYS.into_iter().zip(images) {
         if let Some(image) = image {
             out.extend_from_slice(key);
-            whole_row(out, image, Format::Tidemark);
+            write_row(out, image, Format::Tidemark);
         }
     }
     out.push(b'}');
 }
 
 /// Writes a Debezium event but leaves its `source` object unclosed: the cursor in it depends on each consumer's table filter.
-fn debezium(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>; 2]) {
+fn write_debezium(out: &mut Vec<u8>, op: &str, row: Row<'_>, images: [Option<Row<'_>>; 2]) {
     out.extend_from_slice(br#"{"op":"#);
     json::string(out, op);
     for (key, image) in IMAGE_KEYS.into_iter().zip(images) {
         out.extend_from_slice(key);
         match image {
-            Some(image) => whole_row(out, image, Format::Debezium),
+            Some(image) => write_row(out, image, Format::Debezium),
             None => out.extend_from_slice(b"null"),
         }
     }
     out.extend_from_slice(br#","source":{"#);
-    table_and_key(out, row, Format::Debezium);
+    write_table_and_key(out, row, Format::Debezium);
 }
 
-fn table_and_key(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
+fn write_table_and_key(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
     out.extend_from_slice(br#""table":"#);
     json::string(out, &row.table.name);
     out.extend_from_slice(br#","key":"#);
-    object(out, row.key(), format, |_| false);
+    write_object(out, row.key(), format, |_| false);
 }
 
-fn whole_row(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
+fn write_row(out: &mut Vec<u8>, row: Row<'_>, format: Format) {
     let columns = &row.table.layout.columns;
     let names = columns.iter().map(|it| it.name.as_str());
     let fields = names.zip(row.values.iter().copied());
-    object(out, fields, format, |at| columns[at].is_boolean());
+    write_object(out, fields, format, |at| columns[at].is_boolean());
 }
 
-fn object<'r>(
+fn write_object<'r>(
     out: &mut Vec<u8>,
     fields: impl Iterator<Item = (&'r str, ValueRef<'r>)>,
     format: Format,

@@ -12,8 +12,8 @@ use tidemark_protocol::{Failure, FailureKind, Position, RequestId};
 use super::context::{Context, overloaded, unwritable};
 use super::long_rows::{self, LongRows};
 
-/// A `Run` is read and checksummed as a whole, so its size is limited to `part_bytes` divided by this number.
-const RUNS_PER_PART: usize = 16;
+/// A `TableChunk` is read and checksummed as a whole, so its size is limited to `part_bytes` divided by this number.
+const CHUNKS_PER_PART: usize = 16;
 /// A temporary file holds about this many times `part_bytes`, which keeps it below the limit of a [`Spill`].
 const PARTS_PER_FILE: usize = 1024;
 
@@ -45,10 +45,10 @@ impl Header {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) header: Header,
-    pub(super) runs: Vec<Run>,
+    pub(super) runs: Vec<TableChunk>,
     /// The old and the new name of each renamed table.
     pub(super) renames: Vec<(String, String)>,
-    /// The old and the new name of each table whose changes differ from those of 0.2.0, which guessed renames.
+    /// The old and new name of each table that release 0.2.0 would decode differently, because it did not verify renames.
     pub(super) corrected: Vec<(String, String)>,
     /// The size charged to the buffer. A file-backed entry is charged `part_bytes`, which limits the number of open files.
     pub(super) bytes: usize,
@@ -59,7 +59,7 @@ pub(super) struct Entry {
 
 /// Consecutive changes of one table. Each ends with a line feed, which its JSON does not contain.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct TableChunk {
     pub(super) table: String,
     pub(super) count: usize,
     pub(super) range: Range<usize>,
@@ -74,7 +74,7 @@ impl Entry {
         self.spooled.is_some()
     }
 
-    pub(super) fn read(&self, run: &Run) -> Result<&[u8], Failure> {
+    pub(super) fn read(&self, run: &TableChunk) -> Result<&[u8], Failure> {
         let lines = &self.bodies[run.body][run.range.clone()];
         if run.crc.is_some_and(|crc| crc != crc32fast::hash(lines)) {
             let text = "a temporary file of changes is damaged: resume at another node";
@@ -136,14 +136,15 @@ impl<'c> EntryBuilder<'c> {
         write(&mut self.lines);
         self.lines.push(b'\n');
         let end = self.lines.len();
-        let has_room =
-            |run: &Run| run.crc.is_none() && end - run.range.start <= part_bytes / RUNS_PER_PART;
+        let has_room = |run: &TableChunk| {
+            run.crc.is_none() && end - run.range.start <= part_bytes / CHUNKS_PER_PART
+        };
         match self.entry.runs.last_mut() {
             Some(run) if has_room(run) && run.table == table => {
                 run.count += 1;
                 run.range.end = end;
             }
-            Some(_) | None => self.entry.runs.push(Run {
+            Some(_) | None => self.entry.runs.push(TableChunk {
                 table: table.to_owned(),
                 count: 1,
                 range: start..end,
@@ -168,7 +169,9 @@ impl<'c> EntryBuilder<'c> {
             self.lines.len()
         };
         let runs = self.entry.runs.iter();
-        let run_bytes: usize = runs.map(|run| size_of::<Run>() + run.table.len()).sum();
+        let run_bytes: usize = runs
+            .map(|run| size_of::<TableChunk>() + run.table.len())
+            .sum();
         self.entry.bytes = size_of::<Entry>() + size_of::<Bytes>() + run_bytes + body_bytes;
         Ok(self.entry)
     }

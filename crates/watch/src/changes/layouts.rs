@@ -17,7 +17,7 @@ const NO_MEMORY: &str =
 /// The memory of a column without its name and type, including the allocator's rounding.
 const COLUMN_BYTES: usize = size_of::<Column>() + 48;
 
-/// Reserves the memory of each layout that one encoder asks for.
+/// Provides table layouts to one encoder, and charges them to the memory budget.
 pub(super) struct CountedLayouts {
     memory: Mutex<Reservation>,
     has_grown: AtomicBool,

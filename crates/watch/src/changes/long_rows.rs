@@ -1,4 +1,4 @@
-//! Reserves the memory of long rows. A row may have 64 MiB, its JSON six times as much, and each consumer gets a copy of that.
+//! Charges long rows to the memory budget. A row can be 64 MiB, its JSON six times that, and each consumer copies the JSON.
 
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::json;
@@ -10,7 +10,7 @@ use super::context::overloaded;
 /// The memory needed by the long rows of one change.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LongRows {
-    /// The size of the rows' SQLite records, which is reserved already.
+    /// The size of the rows' SQLite records, which is already charged to the memory budget.
     pub(super) record_bytes: usize,
     pub(super) json_bytes: usize,
 }
@@ -40,7 +40,7 @@ impl LongRows {
     }
 }
 
-/// Reserves `more` bytes for a row that already has `held`. Fails with 429 if the pool is in use, and 413 if it is too small.
+/// Charges `more` bytes to `pool` for a row that holds `held`. Fails with 429 if the pool is full, or 413 if the row can never fit.
 pub(super) fn reserve(pool: &Pool, held: usize, more: usize) -> Result<Reservation, Failure> {
     let bytes = held + more;
     pool.try_reserve(Holder::NODE, more).ok_or_else(|| match bytes > pool.size() {

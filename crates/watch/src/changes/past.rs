@@ -41,7 +41,7 @@ pub trait Past: Debug + Send + Sync + 'static {
         at: Position,
     ) -> Result<Box<dyn PastState>, Failure>;
 
-    /// Returns what follows a state that [`Past::state`] would accept.
+    /// Returns the next transactions or other event in the history after `at`, which [`Past::state`] must accept.
     async fn following(&self, database: DatabaseId, at: Position) -> Result<HistoryStep, Failure>;
 }
 
@@ -54,7 +54,7 @@ pub enum HistoryStep {
     Blocks(Box<dyn Blocks>),
     /// A recovery began a new epoch at this position, without changing any page.
     Epoch(Position),
-    /// The first transaction of a large branch led here from the empty state. The history has only its result.
+    /// A large branch went from empty to its initial state at this position. The history has that state, but no transaction.
     FirstState(Position),
 }
 

@@ -11,7 +11,7 @@ use tidemark_protocol::render::counted;
 use tidemark_protocol::{Bookmark, BookmarkKey, DatabaseId, Failure, FailureKind, Position};
 use tidemark_rows::LONG_RECORD_BYTES;
 
-use super::entry::{Entry, Header, Run};
+use super::entry::{Entry, Header, TableChunk};
 use super::long_rows;
 
 /// The bytes allowed for a message's fields other than the changes.
@@ -21,7 +21,6 @@ const ENVELOPE_BYTES: usize = 330;
 
 /// One consumer's request, with the data needed to build its messages.
 pub(super) struct Selection {
-    /// The UUID.
     pub(super) database: DatabaseId,
     pub(super) name: String,
     pub(super) key: BookmarkKey,
@@ -46,21 +45,21 @@ impl Selection {
     /// with all its rows, which only a replay provides.
     pub(super) fn can_share(&self, entry: &Entry) -> bool {
         let mut renames = entry.renames.iter();
-        renames.all(|(from, to)| self.has(from) == self.has(to))
+        renames.all(|(from, to)| self.selects(from) == self.selects(to))
     }
 
-    /// Whether a 0.2.0 node issued this mid-entry cursor and decoded the entry differently. The rest must then be decoded its way.
-    pub(super) fn counts_guessed_renames(&self, entry: &Entry, cursor: Cursor) -> bool {
+    /// Whether `cursor` points into this entry as release 0.2.0 decoded it, with other renames. If so, it must be decoded that way again.
+    pub(super) fn needs_legacy_renames(&self, entry: &Entry, cursor: Cursor) -> bool {
         let plain = Inside::check_of(entry.header.next);
         cursor.inside.is_some_and(|it| it.state_check == plain) && self.state_check(entry) != plain
     }
 
-    /// Returns a cursor's check value for the state after an entry. It is inverted if the changes differ from those of 0.2.0, so that
-    /// an offset into one list of changes is never applied to the other.
+    /// Returns the checksum that a mid-entry cursor carries. Its bits are inverted if release 0.2.0 decodes the entry into different
+    /// changes, so that an offset from one release is never applied to the other's changes.
     fn state_check(&self, entry: &Entry) -> u32 {
         let check = Inside::check_of(entry.header.next);
         let mut corrected = entry.corrected.iter();
-        match corrected.any(|(from, to)| self.has(from) && self.has(to)) {
+        match corrected.any(|(from, to)| self.selects(from) && self.selects(to)) {
             true => !check,
             false => check,
         }
@@ -99,7 +98,7 @@ impl Selection {
     }
 
     /// Returns the next message: its cursor, its number of changes, and its JSON.
-    pub(super) fn part(
+    pub(super) fn next_message(
         &self,
         reading: &EntryReader,
         memory: &Pool,
@@ -146,8 +145,8 @@ impl Selection {
         Ok((cursor, count, out))
     }
 
-    /// Returns the changes of the next message, and a bound of its size. They depend only on the first of them and on the size
-    /// that is allowed, so a consumer that resumes gets the same message again.
+    /// Returns the changes for the next message, and an upper bound on its size. The result depends only on the start offset and the
+    /// size limit, so a consumer that resumes gets the same message again.
     fn next_lines<'e>(&self, reading: &'e EntryReader) -> Result<(Vec<&'e [u8]>, usize), Failure> {
         let added_bytes = match self.request.format {
             Format::Tidemark => ",".len(),
@@ -187,11 +186,11 @@ impl Selection {
         })
     }
 
-    fn runs<'e>(&self, entry: &'e Entry) -> impl Iterator<Item = &'e Run> {
-        entry.runs.iter().filter(|run| self.has(&run.table))
+    fn runs<'e>(&self, entry: &'e Entry) -> impl Iterator<Item = &'e TableChunk> {
+        entry.runs.iter().filter(|run| self.selects(&run.table))
     }
 
-    fn has(&self, table: &str) -> bool {
+    fn selects(&self, table: &str) -> bool {
         let tables = self.request.tables.as_ref();
         tables.is_none_or(|tables| tables.contains(table))
     }
@@ -201,7 +200,7 @@ pub(super) fn heartbeat(cursor: Cursor) -> Item {
     empty_message(cursor, cursor.inside.is_none())
 }
 
-/// A heartbeat that means more changes are being prepared. `stale` would make clients restart that work at another node.
+/// Returns a heartbeat for use while changes are being prepared. A `stale` message would make the client switch nodes instead.
 pub(super) fn late_heartbeat(cursor: Cursor) -> Item {
     empty_message(cursor, false)
 }

@@ -1,6 +1,6 @@
-//! One database with watched queries: its table of cached results, its listener, and the task that runs its rounds.
+//! One database with watched queries: its table of cached results, its write listener, and the task that reruns live queries.
 //!
-//! They end when the local copy is removed, or when the table is empty and no request uses it. They keep no file open between runs.
+//! All three end when the local copy is removed, or when the table is empty and no request uses it. They keep no file open between runs.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use super::table::Table;
 use super::{Shared, invalidation, round};
 use crate::{CopyInfo, OpenCopy};
 
-/// The initial backoff after a round that could not read the local copy. It doubles, up to `check_every`.
+/// The initial backoff after a round that could not read the local copy. It doubles, up to `set_check_interval`.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 /// How many times per `cached_idle_max` the table is scanned for results to evict.
 const EVICTION_SCANS: u32 = 12;
@@ -122,7 +122,7 @@ impl WatchedDatabase {
         self.subscribers.load(Ordering::SeqCst) > 0
     }
 
-    /// Starts a round although no query may be due, to find out what state the copy is in.
+    /// Makes the background task read the local copy's state, even if no live query needs a rerun.
     pub(super) fn force_round(&self) {
         self.needs_view.store(true, Ordering::SeqCst);
         self.work.notify_one();

@@ -1,12 +1,12 @@
-//! Finds the pages whose cached query results a batch of transactions invalidates.
+//! Computes which pages count as changed by a batch of transactions. Cached query results that read such a page are invalidated.
 //!
-//! * Page 1 stands for the schema, and every answer depends on it. A change of its counters alone does not count.
-//! * An interior page of a rowid table stands for those of its old children that changed their number or their bounding keys.
-//!   A search that went to another child still goes there. That is not so for an index, where a search may end in the page.
-//!   Leaves alone would not do: an append or a truncation need not write the old leaf.
-//! * Every version of a page in the batch counts, because a client may ask for the state between two transactions.
+//! * Every result depends on page 1, which represents the schema. A change to only its header counters is ignored.
+//! * For a written interior page of a rowid table, only the old children whose page number or key range changed count, because
+//!   searches into the other children are unaffected. An index's interior page counts itself, because a search may end in it.
+//!   Interior pages cannot be ignored: an append or a truncation may leave the old leaf unwritten.
+//! * Every version of a page in the batch is compared, because a client may request the state between two transactions.
 //!
-//! A free page may look like an interior one. No answer depends on it, so its "children" only cause needless runs.
+//! A free page may be mistaken for an interior page, which only causes needless reruns.
 
 use std::collections::HashSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The metrics of watched queries. Their number and memory are reserved from the node's budget.
+//! The metrics of watched queries. Their number and memory are charged to the node's budget.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -99,7 +99,7 @@ pub(super) struct Usage {
 pub(super) type Reservations = [Reservation; 2];
 
 impl Usage {
-    /// Reserves `queries` and `bytes`, even beyond the limits, until the result is dropped.
+    /// Charges `queries` and `bytes` to the budget, even beyond its limits, until the result is dropped.
     pub(super) fn add(&self, database: LocalId, queries: usize, bytes: usize) -> Reservations {
         let holder = Holder::of(database);
         [

@@ -1,8 +1,8 @@
-//! Serves reads by GET, and runs queries outside the rounds of live queries.
+//! Serves cacheable HTTP GET reads, and runs single queries on demand.
 //!
-//! A read first waits for its contract to be met, which gives the oldest position that it accepts. If no result is cached for that
-//! position or a later one, the read joins the query's run in flight, or starts one. If that run saw too old a state, it retries. A
-//! run belongs to no request, and is cancelled when none waits for it.
+//! A read first waits until the local copy meets its consistency requirements, which fix the oldest acceptable position. If the cache
+//! has no result that recent, the read joins a running execution of the same query or starts one, and retries if that result is too
+//! old. Each execution is its own task, and is cancelled when no request waits for it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -175,7 +175,9 @@ impl Reader<'_> {
         loop {
             match self.read().await? {
                 ReadOutcome::Answer(equal) if equal.body.etag == etag && !wait.has_passed() => {
-                    wait.timeout(self.changed(&equal)).await.unwrap_or(Ok(()))?;
+                    wait.timeout(self.wait_for_change(&equal))
+                        .await
+                        .unwrap_or(Ok(()))?;
                 }
                 outcome
                 @ (ReadOutcome::Answer(_) | ReadOutcome::Forward(_) | ReadOutcome::Past) => {
@@ -186,7 +188,7 @@ impl Reader<'_> {
     }
 
     /// Subscribes to the query, and returns when a read may give something else than `last`.
-    async fn changed(&mut self, last: &ReadAnswer) -> Result<(), Failure> {
+    async fn wait_for_change(&mut self, last: &ReadAnswer) -> Result<(), Failure> {
         let uuid = self.request.database;
         let Some(copy) = self.shared.copies.find(uuid) else {
             return Ok(());

@@ -1,7 +1,7 @@
-//! A round brings the live queries of a database to one new state.
+//! A *round* reruns a database's invalidated live queries, all on one read snapshot.
 //!
-//! It reruns the invalidated queries on one view, time-sliced with the rounds of other databases. Subscribers see nothing of it until
-//! it ends. Writes that come meanwhile belong to the next round. So under load answers come later, and stay correct.
+//! Rounds of different databases take turns in time slices. A round's results are published together at its end, and writes that
+//! commit meanwhile wait for the next round. So load delays results, but never makes them inconsistent.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,27 +58,27 @@ async fn take_turns(database: &Arc<WatchedDatabase>) -> Option<()> {
             due: hit.into_iter().chain(new).collect(),
             answers: Vec::new(),
         }
-        .turn()
+        .run_slice()
     };
     shared.metrics.rounds.inc();
     let mut turn = on_thread(&*shared.threads, first).await??;
     while let Turn::Paused(round) = turn {
         drop(permit);
         permit = shared.turns.reserve(1).await;
-        turn = on_thread(&*shared.threads, || round.turn()).await??;
+        turn = on_thread(&*shared.threads, || round.run_slice()).await??;
     }
     Some(())
 }
 
 impl Round {
-    fn turn(mut self) -> Option<Turn> {
+    fn run_slice(mut self) -> Option<Turn> {
         let database = Arc::clone(&self.runner.database);
         let ends = Instant::now() + database.shared.config.turn;
         while let Some(id) = self.due.pop_front() {
             let Some(due) = database.table.lock().due(id) else {
                 continue;
             };
-            match self.show(id, due) {
+            match self.refresh_answer(id, due) {
                 Ok(shown) => self.answers.push((id, shown)),
                 Err(RunError::Failed(failure)) => {
                     database
@@ -103,7 +103,7 @@ impl Round {
         Some(Turn::Ended)
     }
 
-    fn show(&self, id: EntryId, due: DueQuery) -> Result<ShownAnswer, RunError> {
+    fn refresh_answer(&self, id: EntryId, due: DueQuery) -> Result<ShownAnswer, RunError> {
         let shared = &self.runner.database.shared;
         let answer = match self.runner.cached(&due.query) {
             Some(answer) if !answer.is_slow => Some(answer),
@@ -118,7 +118,7 @@ impl Round {
             let reason = "depends on more than the database's rows, such as the time or chance (vector_top_k begins at a random row)";
             return Err(RunError::Failed(needs_interval(reason)));
         }
-        // Check the memory limit only if the result is new or has grown. Its bytes are reserved already.
+        // Check the memory limit only if the result is new or has grown. Its bytes are already charged to the budget.
         if due
             .shown
             .as_ref()

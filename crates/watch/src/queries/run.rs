@@ -17,7 +17,7 @@ use super::table::Ticket;
 use crate::OpenCopy;
 
 /// The most attempts to open a view. A retry is needed only if the copy jumped to another state meanwhile.
-const VIEWS_MAX: usize = 4;
+const VIEW_ATTEMPTS_MAX: usize = 4;
 /// Extra bytes allowed for `meta`, which the body omits. Its length varies, so it must not count towards the size limit.
 const META_BYTES_MAX: usize = 4096;
 /// Deterministic errors: the same statement fails again in the same state. Others may be transient, and are never cached.
@@ -38,7 +38,7 @@ pub(super) struct Runner {
     _copy: OpenCopy,
     ticket: Ticket,
     pub(super) database: Arc<WatchedDatabase>,
-    /// The start time. The caller passes it in, because a SQL thread does not have the runtime's clock.
+    /// The start time. The caller passes it in, because a SQL thread cannot use Tokio's clock.
     pub(super) begun: Instant,
 }
 
@@ -56,7 +56,7 @@ impl Runner {
         copy: OpenCopy,
         begun: Instant,
     ) -> Result<Self, ReadError> {
-        for _ in 0..VIEWS_MAX {
+        for _ in 0..VIEW_ATTEMPTS_MAX {
             let ticket = database.table.lock().ticket();
             if ticket.is_first() {
                 copy.wait_for_apply();

@@ -1,16 +1,16 @@
-//! The live queries of one client.
+//! The live queries of one client connection.
 //!
-//! A socket keeps only the ETags that it has sent. When polled, it compares them with the published results under one lock. So all
-//! its results are valid at one bookmark, and a slow client skips states. It sends no `state` message
+//! A socket queues no messages. It stores the ETags that it has sent, and when polled compares them with the published results under
+//! one lock. So all results in a `state` message are valid at one bookmark, and a slow client skips states. That message is withheld
 //!
-//! * older than the last one that it sent, or than a `reach` request that came before its first one;
-//! * of a new epoch, until it has checked that the recovery kept the last state sent;
-//! * while the client has a result from elsewhere that is neither confirmed nor replaced.
+//! * if it is older than the previous one, or is the first and older than a bookmark that the client sent with `reach`;
+//! * after a recovery (a new epoch), until the socket has checked that the last state sent was not lost;
+//! * while the client holds a result from elsewhere that this socket cannot yet validate or replace.
 //!
-//! If it is blocked until a heartbeat is due, it sends the message `stale`.
+//! If it is still withheld when a heartbeat is due, the socket sends a `stale` message.
 //!
-//! While live queries lag, `state` messages report that in their field `stale`. The message `stale` would send all clients, and so
-//! the same load, to the next node.
+//! Lag due to overload is reported only in the `stale` field of `state` messages. A `stale` message would make all clients switch to
+//! the next node, and overload that one.
 
 mod bookmarks;
 mod interval;
@@ -57,7 +57,7 @@ pub(super) struct Socket {
     sent_stale: bool,
     /// Whether the last `state` message reported that the live queries lag.
     sent_lagging: bool,
-    /// Whether the last update was [`Update::RowsRead`]. The gateway may pause after each, so messages then take priority.
+    /// Whether the last update was [`Update::RowsRead`]. If so, messages go first, as the gateway may pause after each such update.
     has_charged: bool,
     /// Whether sending is blocked, so that a newer position could lead to a message even if no result changes.
     is_blocked: bool,
@@ -175,9 +175,12 @@ impl Subscription for Socket {
             let charge = if self.has_charged {
                 None
             } else {
-                self.charge()
+                self.take_rows_read()
             };
-            if let Some(update) = charge.or_else(|| self.update()).or_else(|| self.charge()) {
+            if let Some(update) = charge
+                .or_else(|| self.update())
+                .or_else(|| self.take_rows_read())
+            {
                 self.has_charged = matches!(update, Update::RowsRead(_));
                 match &update {
                     Update::Refused { id, .. } => self.unwatch(*id),
@@ -232,7 +235,7 @@ impl Socket {
     }
 
     /// Returns and resets the count of rows read for each watch, or `None` if all are zero.
-    fn charge(&mut self) -> Option<Update> {
+    fn take_rows_read(&mut self) -> Option<Update> {
         let shares = self
             .watches
             .iter_mut()
@@ -253,7 +256,7 @@ impl Socket {
             Health::Stale(reason) => Some(reason),
             Health::Ended(why) => return Some(Update::Forward(why)),
         };
-        let compared = match self.compare() {
+        let compared = match self.collect_unsent() {
             Ok(compared) => compared,
             Err((id, failure)) => return Some(Update::Refused { id, failure }),
         };
@@ -284,7 +287,7 @@ impl Socket {
     }
 
     /// Returns the published position and the results to send, or `None` if sending is blocked. Fails if a watch must end.
-    fn compare(&mut self) -> Result<Option<(Position, Vec<UnsentAnswer>)>, Refusal> {
+    fn collect_unsent(&mut self) -> Result<Option<(Position, Vec<UnsentAnswer>)>, Refusal> {
         let table = self.database.table.lock();
         let Some(at) = table.shown_at() else {
             return Ok(None);

@@ -4,7 +4,8 @@
 //! shown_at <= visible <= head            (between two jumps)
 //! ```
 //!
-//! An entry has two answers, which are usually the same:
+//! `head` is the position after the newest write, and `visible` is the one that readers see. An entry has two answers, which are
+//! usually the same:
 //!
 //! * The *latest* comes from any run. It is valid from the state that it read until a write changes one of its pages.
 //! * The *shown* one is published to subscribers. All shown answers are valid at `shown_at`.
@@ -121,10 +122,11 @@ impl Table {
         }
     }
 
-    /// Returns the oldest state that a read may show while the node reports `present`.
+    /// Returns the oldest position that a read may use, given the node's reported position `present`.
     ///
-    /// Runs see a transaction a moment before the node reports it. If that transaction has broken a precondition, the gateway looks
-    /// up what has changed, and an older answer would lead it to the same precondition again.
+    /// A query can see a transaction just before the node reports it. If that transaction made a query's precondition fail, the
+    /// gateway rereads to find what changed. That read must include the transaction, or the gateway would retry with the same
+    /// precondition.
     pub(super) fn oldest_to_read(&self, present: Position) -> Position {
         let is_later = |at: &Position| at.epoch == present.epoch && includes(*at, present);
         self.unmet_at.filter(is_later).unwrap_or(present)
@@ -248,7 +250,7 @@ impl Table {
             }
         }
         self.by_page.extend(pages.iter().map(|page| (*page, id)));
-        self.count(id);
+        self.update_reservation(id);
     }
 
     fn find_or_add(&mut self, query: &Arc<Query>, now: Instant) -> EntryId {
@@ -274,7 +276,7 @@ impl Table {
     }
 
     /// Updates the memory reservation of a changed entry. If it has no subscriber, that may evict it or others.
-    fn count(&mut self, id: EntryId) {
+    fn update_reservation(&mut self, id: EntryId) {
         let entry = self
             .entries
             .get_mut(&id)

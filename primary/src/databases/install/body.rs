@@ -1,5 +1,5 @@
-//! An image as the body of an HTTP answer: the stream's messages in order, and then the table of
-//! requests.
+//! The HTTP body in which a peer sends a database image: its pages as replication messages, and then the request table, which
+//! deduplicates retries.
 //!
 //! | bytes | field |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! One request for an image, and the pieces of its answer.
+//! Downloads a database image (its pages and its request table) from a peer.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::timeout;
 
 use super::body::{ImageParser, Piece};
 use super::error::InstallError;
-use super::serve::{DELETED, HASHES_MAX, IMAGE_PATH, REQUESTS_AFTER, RESUMES};
+use super::serve::{DELETED, HASHES_MAX, IMAGE_PATH, REQUESTS_AFTER, RESUMES_HEADER};
 
 /// Read timeout. The peer sends heartbeats while it has no pages to send.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// The slowest assumed upload, 1 Mbit/s. It sets the timeout for sending hashes, as the HTTP client reports no progress.
 const BYTES_PER_MS_MIN: u64 = 125;
 /// The most bytes kept from the body of an error response.
@@ -46,16 +46,18 @@ impl Download {
         }
         let sending = Duration::from_millis(body.len() as u64 / BYTES_PER_MS_MIN);
         let path = IMAGE_PATH.replace("{uuid}", &database.to_string());
-        let mut request = client.post(source_url, &path, body).header(RESUMES, 1);
+        let mut request = client
+            .post(source_url, &path, body)
+            .header(RESUMES_HEADER, 1);
         if let Some(position) = requests_after {
             request = request.header(REQUESTS_AFTER, serde_json::json!(position));
         }
         let failed = |reason| InstallError::Connection { database, reason };
         let silent = |_elapsed| InstallError::Silent {
             database,
-            silence: SILENCE_MAX,
+            silence: READ_TIMEOUT,
         };
-        let mut response = timeout(sending + SILENCE_MAX, request.send())
+        let mut response = timeout(sending + READ_TIMEOUT, request.send())
             .await
             .map_err(silent)?
             .map_err(|error| failed(error.to_string()))?;
@@ -67,7 +69,7 @@ impl Download {
                 pieces: ImageParser::of(database),
             }));
         }
-        // Any server could answer 410 at this address. Only a peer that knows of the deletion names the database.
+        // A bare 410 could come from any server. Trust it only if its header names the deleted database.
         let deleted = response.headers().get(DELETED);
         let names = |deleted: &HeaderValue| *deleted == database.to_string();
         if status == StatusCode::GONE
@@ -76,7 +78,7 @@ impl Download {
         {
             return Ok(None);
         }
-        let text = timeout(SILENCE_MAX, next_chunk(&mut response))
+        let text = timeout(READ_TIMEOUT, next_chunk(&mut response))
             .await
             .map_err(silent)?;
         let text = text.map_err(failed)?.unwrap_or_default();
@@ -95,10 +97,10 @@ impl Download {
             if let Some(piece) = self.pieces.next()? {
                 return Ok(Some(piece));
             }
-            let chunk = timeout(SILENCE_MAX, next_chunk(&mut self.response)).await;
+            let chunk = timeout(READ_TIMEOUT, next_chunk(&mut self.response)).await;
             let chunk = chunk.map_err(|_elapsed| InstallError::Silent {
                 database,
-                silence: SILENCE_MAX,
+                silence: READ_TIMEOUT,
             })?;
             match chunk.map_err(|reason| InstallError::Connection { database, reason })? {
                 Some(chunk) => self.pieces.extend(&chunk),

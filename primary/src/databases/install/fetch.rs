@@ -1,10 +1,10 @@
-//! The receiving side of a snapshot install. It fetches one database from a peer, in one round or several, and puts the result in place.
+//! The receiving side of a Raft snapshot install: fetches one database from a peer.
 //!
-//! An intact local copy sends the page hashes that it has in memory, so none of its pages is read. If few differ, its writer applies
-//! them as one transaction. Otherwise a new file replaces the copy.
+//! This node sends its page hashes, and the peer returns the pages that differ. If the local copy is intact and few pages differ,
+//! they are applied as one transaction. Otherwise a new file replaces the copy.
 //!
-//! Any other copy always gets a new file. Its readable pages are copied there first, because the log may change them
-//! later. They need not be of one state: the peer sends each page whose hash differs, and the checksum proves the result.
+//! For a damaged copy, the readable pages are first copied to the new file, because applying the Raft log may change them later. They
+//! may be inconsistent with each other: the peer replaces each page that differs, and the checksum verifies the result.
 
 use std::sync::Arc;
 
@@ -84,7 +84,7 @@ impl<'a> Fetch<'a> {
         let is_hole = |page: &PageNo| present.get(page.0 as usize - 1).is_none_or(|it| *it == 0);
         let holes: Vec<_> = pages.filter(is_hole).collect();
         for holes in holes.chunks(PAGES_AT_ONCE) {
-            let pages = damaged.readable(holes.to_vec()).await;
+            let pages = damaged.read_intact_pages(holes.to_vec()).await;
             self.with_receiver(move |receiver| {
                 let mut pages = pages.iter();
                 pages.try_for_each(|(page, image)| receiver.receive(*page, image))
@@ -94,9 +94,9 @@ impl<'a> Fetch<'a> {
         Ok(())
     }
 
-    /// Fetches what differs from the peer's newest state, and returns its position. It connects again as long as each
-    /// connection brings pages.
-    pub(super) async fn round(&mut self) -> Result<Position, InstallError> {
+    /// Fetches the pages that differ from the peer's newest state, and returns that state's position. Reconnects after a network
+    /// error if the broken connection delivered any pages.
+    pub(super) async fn fetch_round(&mut self) -> Result<Position, InstallError> {
         loop {
             let before = self.fetched;
             match self.download().await {
@@ -210,7 +210,7 @@ impl<'a> Fetch<'a> {
             Image::Delta(delta) => self.apply(delta).await?,
             Image::Same => unreachable!("the copy has not reached the position"),
         }
-        databases.context.metrics.installed_copy(fetched, kept);
+        databases.context.metrics.record_install(fetched, kept);
         tracing::info!(%database, %position, fetched, kept, "took over a peer's copy; page counts");
         Ok(())
     }

@@ -1,11 +1,11 @@
-//! Installs Raft's snapshot on a voter that is too far behind for the log. Only the pages that differ are fetched.
+//! Installs Raft's snapshot on a voter that is too far behind to catch up from the Raft log. Only the pages that differ are fetched.
 //!
-//! Consensus passes on the peer's [`Manifest`]. [`Installer::install`] durably brings every database to its position in
-//! the manifest, or further:
+//! The snapshot is a [`Manifest`], which lists the position of each of the peer's databases. [`Installer::install`] durably brings every database to its position in the
+//! manifest, or further:
 //!
 //! 1. It removes the databases that the old manifest has and the new one lacks. It also removes those that the peer
 //!    reports as deleted. That the peer lacks a database is no proof of a deletion.
-//! 2. It only syncs a database whose pages and request table have already reached that position.
+//! 2. If a database's pages and its request table (which deduplicates retries) are up to date, it only syncs them to disk.
 //! 3. It fetches every other one ([`fetch`], and [`serve`] on the peer). It sends the hash of each page, and the peer sends the pages that differ and the missing entries of the
 //!    request table.
 //! 4. A few pages are applied in place. Many make a new file, which [`Databases::replace`] puts in place of the old ones.
@@ -14,7 +14,8 @@
 //! The peer sends its applied state, which may be later than the manifest. The state machine still starts from the
 //! manifest, and each writer skips what its files have, as after a restart.
 //!
-//! The leader purges its log meanwhile, so another manifest may follow. That round costs what changed since this one, and the rounds shrink until the voter can catch up from the log.
+//! The leader purges its log meanwhile, so another manifest may follow. Each install fetches only what changed since the last, so installs get shorter until the voter can
+//! catch up from the log.
 //!
 //! # Interruptions
 //!
@@ -24,16 +25,16 @@
 //!
 //! | interrupted | what is on disk | at the next start or try |
 //! |---|---|---|
-//! | while fetching | the old files, and `main.db.part` | the old files count, and the pages that arrived are not fetched again |
+//! | while fetching | the old files, and `main.db.part` | the old files are used, and the pages that arrived are not fetched again |
 //! | after the request table was replaced | the old content, a newer table | the table names only committed requests, and the replay adds none twice |
-//! | while pages are applied in place | the old state or the new one | it counts; if a power loss took its journal entry, the position is unknown and the copy is fetched as a damaged one |
+//! | while pages are applied in place | the old state or the new one | that state is used; if a power loss took its journal entry, the position is unknown and the copy is fetched as a damaged one |
 //! | after the old WAL was removed | the old content as of its last checkpoint | the log replays what follows, or the copy is fetched as a damaged one |
 //! | after the new file was renamed | the new content, the old journal of positions | the position is unknown, and the copy is fetched as a damaged one |
-//! | after the journal was replaced | the new state | the new state counts |
+//! | after the journal was replaced | the new state | the new state is used |
 //! | before the manifest was saved | all databases, the old manifest | the log replays from the old manifest, and the writers skip that |
 //! | before consensus recorded the snapshot | all databases, the new manifest | the state machine skips what the manifest covers |
 //!
-//! Meanwhile this voter lacks the log to win an election, so it never serves a half-installed state as the leader.
+//! Meanwhile this voter's Raft log is too old to win an election, so it never serves a half-installed state as the leader.
 //!
 //! # Bounds
 //!
@@ -75,7 +76,7 @@ pub(crate) use self::serve::ImageServer;
 
 /// Databases that are fetched at once.
 const FETCHES_MAX: usize = 2;
-/// Once a repair's download round is this short, applying the log may be paused for the final round.
+/// Once a repair's download round is this short, applying the Raft log may be paused for the final round.
 const ROUND_SHORT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -114,7 +115,7 @@ impl Installer {
         ordinary.retain(|(database, _)| *database != LocalId::CATALOGUE);
         let install = |database: LocalId, at: Position| async move {
             let is_logged = before.positions.get(&database) == Some(&at);
-            unless_deleted(self.install_database(database, at, is_logged, source).await)
+            ok_if_deleted(self.install_database(database, at, is_logged, source).await)
         };
         let has_failed = AtomicBool::new(false);
         // After a failure, start no new fetch but await the running ones: none may still run when applying the log resumes.
@@ -137,11 +138,11 @@ impl Installer {
         Ok(())
     }
 
-    /// Replaces a damaged copy by a peer's, while the log is applied.
+    /// Replaces a damaged copy by a peer's, while the Raft log continues to be applied.
     ///
-    /// The new copy must have every transaction that the old one was given. Each round fetches what changed during the one before.
-    /// Once the rounds are short, or stop shrinking, applying the log pauses for a final round. If that takes much longer than
-    /// expected, the log continues, and so do the rounds.
+    /// The new copy must include every transaction applied meanwhile, so it is fetched in rounds, each with the changes since the
+    /// last. Once rounds are short or stop shrinking, applying is paused for a final round. If that round times out, applying resumes
+    /// and more rounds follow.
     pub(crate) async fn repair(
         &self,
         database: LocalId,
@@ -149,7 +150,7 @@ impl Installer {
         consensus: &Consensus,
     ) -> Result<(), InstallError> {
         let source = self.route(source);
-        unless_deleted(self.repair_in_rounds(database, &source, consensus).await)?;
+        ok_if_deleted(self.repair_in_rounds(database, &source, consensus).await)?;
         if database == LocalId::CATALOGUE {
             self.databases.context.catalogue_changed.notify_one();
         }
@@ -164,10 +165,10 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let mut fetch = Fetch::begin(self, database, source, None).await?;
         let mut took_before = Duration::MAX;
-        // Check each round: applying the log may still bring the copy to a known position, and make the repair unnecessary.
+        // Check each round: applying the Raft log may still bring the copy to a known position, and make the repair unnecessary.
         while self.intact_copy(database).await.is_none() {
             let begun = Instant::now();
-            let mut position = fetch.round().await?;
+            let mut position = fetch.fetch_round().await?;
             let took = begun.elapsed();
             let shrinks = took < std::mem::replace(&mut took_before, took) / 4 * 3;
             let pause = consensus
@@ -179,7 +180,7 @@ impl Installer {
                 if shrinks && took > ROUND_SHORT {
                     continue;
                 }
-                let mut round = pin!(fetch.round());
+                let mut round = pin!(fetch.fetch_round());
                 let Ok(last) = timeout(2 * took.max(ROUND_SHORT), &mut round).await else {
                     drop(pause);
                     round.await?;
@@ -209,8 +210,8 @@ impl Installer {
         via.map_or_else(|| source.to_owned(), Clone::clone)
     }
 
-    /// Removes the databases that the old manifest has and the new one lacks. Files that are in neither may come from an
-    /// earlier try with a newer manifest, and the log will need them. The catalogue decides about those.
+    /// Removes the databases that the old manifest has and the new one lacks. Databases in neither are kept: an interrupted install
+    /// of a newer manifest may have fetched them. They are checked against the catalogue later.
     fn remove_deleted(&self, manifest: &Manifest, before: &Manifest) {
         for database in before.positions.keys() {
             if *database != LocalId::CATALOGUE && !manifest.positions.contains_key(database) {
@@ -219,7 +220,7 @@ impl Installer {
         }
     }
 
-    /// Brings one database to `at`, or further. `is_logged` means that the log or an earlier manifest already reached `at`.
+    /// Brings one database to `at`, or further. `is_logged` means that the Raft log or an earlier manifest already reached `at`.
     async fn install_database(
         &self,
         database: LocalId,
@@ -240,7 +241,7 @@ impl Installer {
             }
         }
         let mut fetch = Fetch::begin(self, database, source, intact).await?;
-        let position = fetch.round().await?;
+        let position = fetch.fetch_round().await?;
         check_covers(database, position, at)?;
         fetch.finish(position).await
     }
@@ -248,12 +249,12 @@ impl Installer {
     /// Returns the local copy once it has applied its queued transactions, unless it is damaged or at no known position.
     async fn intact_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let copy = self.databases.wake(database).await?;
-        (copy.drained().await && copy.damage().is_none()).then_some(copy)
+        (copy.wait_drained().await && copy.damage().is_none()).then_some(copy)
     }
 }
 
 /// Treats the fetch of a database that was deleted meanwhile as a success.
-fn unless_deleted(fetched: Result<(), InstallError>) -> Result<(), InstallError> {
+fn ok_if_deleted(fetched: Result<(), InstallError>) -> Result<(), InstallError> {
     match fetched {
         Err(InstallError::Databases(DatabasesError::Gone { .. })) => Ok(()),
         fetched => fetched,

@@ -1,11 +1,10 @@
 //! The sending side of a snapshot install: `POST /tidemark/v1/cell/databases/{uuid}/image`.
 //!
-//! The request's body has the receiver's page hashes, eight bytes each. [`super::body`] describes the answer. Any voter
-//! answers from its applied state, which is committed regardless of who leads. So the request does not name the voter
-//! that it is meant for. The receiver's membership may be outdated anyway.
+//! The request's body has the receiver's page hashes, eight bytes each. [`super::body`] describes the answer. Any voter may respond,
+//! because it sends only committed state.
 //!
-//! The sender holds no snapshot and no thread while it waits. It gives up if the receiver stalls for [`STALL_MAX`], or if the
-//! database is deleted or replaced here.
+//! The sender holds no read transaction and no thread while it waits for the receiver. It gives up if the receiver stalls for
+//! [`STALL_MAX`], or if the database is deleted or replaced here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,13 +35,13 @@ pub(super) const IMAGE_PATH: &str = "/tidemark/v1/cell/databases/{uuid}/image";
 /// The header of a 410 response that names the deleted database. Without it, a 410 does not count as a deletion.
 pub(super) const DELETED: &str = "tidemark-deleted";
 /// The request header by which a receiver declares that it accepts pages before `ImageBegin`.
-pub(super) const RESUMES: &str = "tidemark-resumes";
+pub(super) const RESUMES_HEADER: &str = "tidemark-resumes";
 /// The request header with the position of the newest entry in the receiver's request table, as JSON.
 pub(super) const REQUESTS_AFTER: &str = "tidemark-requests-after";
 /// The most page hashes in one request. Pages beyond them are sent as if they differed.
 pub(super) const HASHES_MAX: usize = 8 << 20;
 /// How long a request for an image waits for a permit while other images are being sent.
-const PERMIT_WAIT: Duration = Duration::from_secs(10);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a receiver may send or take no data.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The size of the chunks in which a request table is sent.
@@ -93,16 +92,16 @@ async fn image(
         Err(refusal) => return refusal.into_response(),
     };
     if server.databases.is_gone(database) {
-        return deleted(database);
+        return gone_response(database);
     }
     let images = &server.databases.context.environment.budget.voter_images;
     let permit = images.reserve(1);
-    let Ok(permit) = timeout(PERMIT_WAIT, permit).await else {
+    let Ok(permit) = timeout(PERMIT_TIMEOUT, permit).await else {
         return busy("too many images are on their way");
     };
     let Some(handle) = server.databases.wake(database).await else {
         return if server.databases.is_gone(database) {
-            deleted(database)
+            gone_response(database)
         } else {
             // The database has not arrived yet, is being replaced, or was closed by a failed replacement.
             busy("the database is not open here")
@@ -148,7 +147,7 @@ async fn read_hashes(body: Body) -> Result<Vec<u64>, (StatusCode, &'static str)>
 }
 
 /// Builds the 410 that makes the receiver delete its copy. The header distinguishes it from an unrelated server's 410.
-fn deleted(database: LocalId) -> Response {
+fn gone_response(database: LocalId) -> Response {
     let named = [(DELETED, database.to_string())];
     (StatusCode::GONE, named, "the database was deleted").into_response()
 }
@@ -182,7 +181,7 @@ async fn send(
     hashes: Vec<u64>,
     to: &mpsc::Sender<Chunk>,
 ) -> Result<(), SendError> {
-    // Wait for the local writer to catch up: the receiver may have applied more of the log.
+    // Wait for the local writer to catch up: the receiver may have applied more of the Raft log.
     handle.caught_up().await.map_err(|_| SendError::Closed)?;
     let copy = || async {
         let copy = (!handle.is_closing()).then(|| Arc::clone(handle.database()));
@@ -197,7 +196,7 @@ async fn send(
         }
         Ok(())
     };
-    let sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES));
+    let sender = ImageSender::new(term, hashes, headers.contains_key(RESUMES_HEADER));
     let threads = &*databases.context.environment.threads;
     sender.send(threads, copy, sink).await?;
     // Read the request table after the image, so that it covers every transaction in the image.

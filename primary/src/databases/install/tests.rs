@@ -189,7 +189,7 @@ async fn database_deleted_while_it_is_replaced_does_not_come_back() {
         let databases = Arc::clone(databases);
         async move { databases.replace(reservation, copy).await }
     });
-    gate.keeps_one().await;
+    gate.wait_for_held_job().await;
     let removed = databases.remove(DATABASE);
     gate.open();
     let replaced = tokio::time::timeout(DEADLINE, replacing).await.unwrap();
@@ -224,7 +224,7 @@ async fn log_and_another_try_wait_for_a_replacement_that_its_caller_left() {
     tokio::select! {
         biased;
         _ = databases.replace(reservation, copy) => panic!("it has no threads to run on"),
-        () = gate.keeps_one() => {}
+        () = gate.wait_for_held_job() => {}
     }
     assert!(matches!(
         databases.reserve(DATABASE),

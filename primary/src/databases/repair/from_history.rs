@@ -1,10 +1,9 @@
-//! Rebuilds a damaged copy from this voter's own history, if no peer can send one.
+//! Rebuilds a damaged copy from this voter's history (its archive of past states), if no peer can send a copy.
 //!
-//! The history gets each committed transaction before the database's files do, and the log replays whatever the history lost in a
-//! crash. So it has the newest committed state, unless it has a gap or is damaged too. That state is built beside the old files,
-//! verified against its position, and synced. It then replaces the files as a peer's copy would. Other databases continue meanwhile.
+//! Each committed transaction is passed to the history before the database files. So the history has the newest state, unless it has
+//! a gap or is damaged too. That state is built in a new file, verified by its checksum, synced, and put in place.
 //!
-//! An older state never replaces the files. If more is committed meanwhile, `Databases::replace` keeps them.
+//! If another transaction commits meanwhile, the new file is stale, and `Databases::replace` keeps the old files.
 
 use std::io;
 

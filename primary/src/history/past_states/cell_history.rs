@@ -1,4 +1,4 @@
-//! Reads this voter's archive for one stay: a period that a database spent in this cell. [`tidemark_moves::past`] picks it.
+//! Reads this voter's archive for [`tidemark_moves::past`]. A `Stay` is a period that a database spent in one cell.
 
 use std::convert::identity;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Moment};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, ShortBookmark};
 
-use super::{BUSY_WAIT, FailureContext, PastStates, present_position};
+use super::{BUSY_RETRY_DELAY, FailureContext, PastStates, present_position};
 
 impl PastStates {
     pub(super) fn failures_of(&self, stay: &Stay) -> Result<FailureContext, Failure> {
@@ -30,13 +30,13 @@ impl PastStates {
         }
         let text = "no time can name a state now, because the wall clocks of the cell's voters have jumped or disagree: \
                     synchronize them and try again in two minutes, or name the state by its bookmark, which `tidemark db history` lists";
-        Err(Failure::unavailable(text).retry_after(BUSY_WAIT))
+        Err(Failure::unavailable(text).retry_after(BUSY_RETRY_DELAY))
     }
 
-    /// Returns all known steps of the cell's time. Fails while another step may be about to happen.
+    /// Returns all known jumps of the cell's clock. Fails while the clock is unreliable and may jump again.
     fn clock_steps(&self) -> Result<Vec<ClockStep>, Failure> {
         self.check_clock()?;
-        // The clock is read before the catalogue, so a step that is recorded meanwhile is in one of the two lists.
+        // Read the clock first, so that a jump which is saved to the catalogue meanwhile is in one of the two lists.
         let mut steps = self.clock.unrecorded_steps(&[]);
         steps.extend(self.catalogue.require()?.clock_steps());
         Ok(steps)
@@ -118,7 +118,7 @@ impl CellHistory for PastStates {
         if position.seq != Seq::ZERO {
             return Ok(position);
         }
-        // A branch had its first state from the moment it was made, though the transaction came later.
+        // Report a branch's initial content, not an empty state, for times between its creation and its first transaction.
         let origin = self.origin(stay.id).await?;
         Ok(origin.map_or(position, |origin| origin.first()))
     }
@@ -127,7 +127,7 @@ impl CellHistory for PastStates {
         let (failures, what) = (self.failures_of(stay)?, format!("the state {short}"));
         let found = self
             .archive()?
-            .read(stay.id, move |it| it.find_short(short));
+            .read(stay.id, move |it| it.find_short_bookmark(short));
         let found = found
             .await
             .map_err(|error| failures.failure(&what, error))?;
@@ -188,13 +188,13 @@ impl CellHistory for PastStates {
     async fn size(&self, state: &FoundState) -> Result<u32, Failure> {
         let (archive, position) = (self.archive()?, state.position);
         let count = archive.read(state.stay.id, move |it| it.page_count(position));
-        self.explained(state, count.await)
+        self.map_history_error(state, count.await)
     }
 
     async fn rebuild(&self, state: &FoundState) -> Result<PastState, Failure> {
         let (archive, options) = (self.archive()?, self.config.databases.engine.clone());
         let rebuilt = archive.past_state(state.stay.id, state.position, None, options);
-        self.explained(state, self.await_archive(rebuilt).await?)
+        self.map_history_error(state, self.await_archive(rebuilt).await?)
     }
 
     async fn deleted_here(&self, name: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {

@@ -173,7 +173,7 @@ impl PastState for VoterState {
             return false;
         };
         let resumed =
-            history.await_archive(archive.resume_pages(&mut self.pages, handle.database()));
+            history.await_archive(archive.reattach_pages(&mut self.pages, handle.database()));
         while_open(&handle, resumed).await.unwrap_or(false)
     }
 }

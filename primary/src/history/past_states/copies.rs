@@ -1,7 +1,7 @@
-//! Makes this member's copy of a new branch, from its own files and history: `POST /tidemark/v1/cell/copies`.
+//! `POST /tidemark/v1/cell/copies`: the leader has each member build a new branch from its local copy of the parent.
 //!
-//! The request's body is a [`Link`] and the leader's time. The answer has a dot for each second of work, and then `done` or the
-//! reason of a failure. The work ends when the leader disconnects.
+//! The body is a [`Link`] and the leader's time. The response streams one `.` per second as a heartbeat, and then `done` or an error
+//! message. The work is cancelled if the leader disconnects.
 
 use std::convert::Infallible;
 use std::io;
@@ -29,13 +29,13 @@ use tokio::time::{sleep, timeout};
 
 use super::PastStates;
 use crate::databases::DatabasesError;
-use crate::stall_timeout::unless_stalled;
+use crate::stall_timeout::with_stall_timeout;
 
 const COPIES_PATH: &str = "/tidemark/v1/cell/copies";
 const DONE: &str = "done";
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The read timeout for a member's response, and the time that a member has to catch up with the leader.
-const MEMBER_WAIT: Duration = Duration::from_secs(30);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a member checks whether its copy of the parent database has reached the branch point.
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 /// Largest body, of the request and of the answer.
@@ -79,14 +79,14 @@ impl PastStates {
         }
     }
 
-    /// Gives an unfinished database its first state and begins its history, durably.
+    /// Durably writes the initial content of a branch that is being created, and starts its history.
     pub(crate) async fn make_copy(&self, link: Link, clock_ms: u64) -> Result<(), Failure> {
         // A progress counter. Dropping it cancels the thread that copies.
         let steps = Arc::new(AtomicU64::new(0));
         let archive = self.archive()?;
         let progress = || steps.load(Ordering::Relaxed) + archive.progress();
         let copied = self.copy(link, clock_ms, &steps);
-        unless_stalled(Deadline::after(LONG_WORK_MAX), progress, copied).await?
+        with_stall_timeout(Deadline::after(LONG_WORK_MAX), progress, copied).await?
     }
 
     async fn copy(&self, link: Link, clock_ms: u64, steps: &Arc<AtomicU64>) -> Result<(), Failure> {
@@ -97,7 +97,7 @@ impl PastStates {
             let text = format!("database {parent} cannot be copied on this node: {reason}");
             Failure::unavailable(text)
         };
-        let applied = timeout(MEMBER_WAIT, async {
+        let applied = timeout(MEMBER_TIMEOUT, async {
             while !self.databases.has(branch) {
                 sleep(CHECK_EVERY).await;
             }
@@ -162,16 +162,16 @@ impl PastStates {
         clock_ms: u64,
     ) -> Result<bool, String> {
         let body = [&link.encode()[..], &clock_ms.to_le_bytes()].concat();
-        let silent = |_| format!("it was silent for {MEMBER_WAIT:?}");
+        let silent = |_| format!("it was silent for {MEMBER_TIMEOUT:?}");
         let answer = timeout(
-            MEMBER_WAIT,
+            MEMBER_TIMEOUT,
             self.request_to(member, COPIES_PATH, body).send(),
         )
         .await;
         let mut answer = answer.map_err(silent)?.map_err(|error| error.to_string())?;
         let mut text = String::new();
         while text.len() < BODY_BYTES_MAX
-            && let Some(frame) = timeout(MEMBER_WAIT, answer.body_mut().frame())
+            && let Some(frame) = timeout(MEMBER_TIMEOUT, answer.body_mut().frame())
                 .await
                 .map_err(silent)?
         {
@@ -201,7 +201,7 @@ async fn copy(State(history): State<Arc<PastStates>>, request: Request) -> Respo
     if let Some(refusal) = history.rpc.refuse(&head.headers) {
         return refusal;
     }
-    let body = timeout(MEMBER_WAIT, to_bytes(body, BODY_BYTES_MAX)).await;
+    let body = timeout(MEMBER_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await;
     let asked = body.ok().and_then(Result::ok).and_then(|body| {
         let (link, clock_ms) = body.split_last_chunk()?;
         Some((Link::decode(link).ok()?, u64::from_le_bytes(*clock_ms)))

@@ -1,7 +1,7 @@
 //! Records, lists and looks up deleted databases.
 //!
-//! The catalogue records each deletion. [`super::unrecorded`] finds those of earlier versions.
-//! The copies that moves leave are deleted too, but clients neither list nor undelete them.
+//! The catalogue records each deletion. [`super::unrecorded`] finds those of earlier versions. When a database moves to another cell,
+//! its old copy is deleted too, but that deletion is hidden from clients.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -24,18 +24,18 @@ use super::{PastStates, still_fetching};
 use crate::catalogue::{read_deletions, read_rows};
 
 /// How long to wait until the catalogue lists a database that has files here.
-const CATALOGUE_WAIT: Duration = Duration::from_secs(30);
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time between two checks of the catalogue.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// Bounds on how long a deletion record outlives its history. The margin otherwise equals the retention, and is needed because each
-/// voter removes old files on its own schedule.
+/// Bounds on the extra time for which a deletion stays in the catalogue after its history expires, since voters remove old files at
+/// different times. Within these bounds, the extra time equals the history's retention.
 const RECORDS_MARGIN_MIN: Duration = Duration::from_secs(3600);
 const RECORDS_MARGIN_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A deletion waits this long for the image of a database whose history has a gap. The image is finished in any case.
-const IMAGE_WAIT: Duration = Duration::from_secs(5);
+/// How long a deletion waits for the last state to be written to the history. The write continues after a timeout.
+const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry delay suggested to a client whose deletion must wait for the history.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -43,8 +43,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct LastState {
     /// `None` if the history has no state of the database.
     pub(crate) position: Option<Position>,
-    /// Whether the deletion has recorded the database's final position. Version 0.1.0 recorded nothing, nor did 0.2.0 while its
-    /// history was off or for a database without files. And a record may have expired.
+    /// Whether the catalogue has the database's final position, which proves that no writes are missing. That row may have expired.
+    /// Version 0.1.0 never wrote it, and 0.2.0 omitted it if the history was off or the database had no files.
     pub(crate) is_proved: bool,
 }
 
@@ -56,7 +56,12 @@ impl PastStates {
         else {
             return Ok(self.archive.is_some());
         };
-        match timeout(IMAGE_WAIT, archive.persist_last(self, database, last)).await {
+        match timeout(
+            LAST_STATE_TIMEOUT,
+            archive.persist_last(self, database, last),
+        )
+        .await
+        {
             Ok(Ok(true)) => Ok(true),
             Err(_) | Ok(Err(HistoryError::Busy | HistoryError::Stopped)) => {
                 let text = "the database stays until its history has its last state, which is being written; try again";
@@ -70,7 +75,7 @@ impl PastStates {
         }
     }
 
-    /// Prepares the deletion of the copy that a move left. Its history is durable afterwards, unless the disk fails.
+    /// Saves the history of the old copy of a moved database, and returns the catalogue statements that record its deletion.
     pub(crate) async fn record_removal(
         &self,
         database: LocalId,
@@ -94,8 +99,8 @@ impl PastStates {
         Ok(statements)
     }
 
-    /// Returns the statements that record a deletion, if the database is listed. Without them, the old end of a history that is
-    /// turned on again would be mistaken for the last state. The position is recorded only if the last write `has_ended`.
+    /// Returns the catalogue statements that record a deletion, or `None` if the database is not listed. If all writes have finished
+    /// (`has_ended`), they include the final position, by which an undelete detects an incomplete history.
     pub(crate) fn record_deletion(
         &self,
         database: LocalId,
@@ -136,8 +141,7 @@ impl PastStates {
         expiry_ms.saturating_sub(kept.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
-    /// Fails while this voter fetches history, unless it saw the last write to the database itself. Otherwise its history
-    /// may end before the last state.
+    /// Fails if the database's last state may be in the history that this voter is still fetching from its peers.
     async fn check_fetched(&self, database: LocalId, uuid: DatabaseId) -> Result<(), Failure> {
         if !self.is_fetching() {
             return Ok(());
@@ -196,15 +200,18 @@ impl PastStates {
         recorded.map_err(unreadable)
     }
 
-    /// Whether the database was undeleted before, and the resulting database has left this cell with no final position recorded. If
-    /// that successor is lost, a lookup by name finds this older database.
+    /// Whether newer writes may have been lost with a successor: a database that an earlier undelete made from this one, and that has
+    /// since left this cell without a recorded final position.
     async fn has_lost_successor(&self, database: LocalId) -> Result<bool, Failure> {
         let catalogue = self.catalogue.require()?;
         let successors = catalogue.undeleted().filter(|(_, it)| it.id == database);
         for successor in Vec::from_iter(successors.map(|(id, _)| id)) {
             let is_moved = |it: Deletion| it.entry.hidden().is_some();
             if catalogue.owned(successor).is_none()
-                && (self.record_of(successor).await?.is_none_or(is_moved)
+                && (self
+                    .recorded_deletion(successor)
+                    .await?
+                    .is_none_or(is_moved)
                     || self.last_position(successor).await?.is_none())
             {
                 return Ok(true);
@@ -214,15 +221,17 @@ impl PastStates {
     }
 
     /// Whether this voter is outside a database's jurisdiction. It may have joined after the database was deleted or moved away.
-    fn is_outside(&self, entry: &CatalogueEntry) -> bool {
+    fn is_outside_jurisdiction(&self, entry: &CatalogueEntry) -> bool {
         let jurisdiction = entry.jurisdiction.as_deref();
         !self.config.regions.allow(jurisdiction, &self.config.region)
     }
 
     /// Fails if only other voters may have the history of a database that has left this cell.
     pub(super) async fn check_in_jurisdiction(&self, database: LocalId) -> Result<(), Failure> {
-        let deletion = self.record_of(database).await?;
-        let Some(Deletion { entry, .. }) = deletion.filter(|it| self.is_outside(&it.entry)) else {
+        let deletion = self.recorded_deletion(database).await?;
+        let Some(Deletion { entry, .. }) =
+            deletion.filter(|it| self.is_outside_jurisdiction(&it.entry))
+        else {
             return Ok(());
         };
         let text = format!(
@@ -250,9 +259,9 @@ impl PastStates {
                 }
             }
         };
-        match timeout(CATALOGUE_WAIT, listed).await {
+        match timeout(CATALOGUE_TIMEOUT, listed).await {
             Ok(Some(jurisdiction)) => Ok(jurisdiction),
-            Ok(None) => Ok(self.deleted(database).await?.entry.jurisdiction),
+            Ok(None) => Ok(self.find_deletion(database).await?.entry.jurisdiction),
             Err(_) => {
                 let text = "the catalogue does not list it, and it is not deleted";
                 Err(Failure::unavailable(text))
@@ -262,7 +271,7 @@ impl PastStates {
 
     /// Lists the deleted databases whose last state is kept, the last deletion first.
     ///
-    /// With a name, the list has only that name, and may lack what cannot be read.
+    /// `name` filters the list. Databases with an unreadable history may then be omitted.
     pub(super) async fn list_deleted_as(
         &self,
         name: Option<&str>,
@@ -286,7 +295,10 @@ impl PastStates {
         // In a lookup by name, keep deletions that lack a history. Otherwise the name would resolve to an older database.
         deletions.retain(|it| {
             others.remove(&it.entry.id)
-                || (name.is_some() || it.was_empty || is_fetching || self.is_outside(&it.entry))
+                || (name.is_some()
+                    || it.was_empty
+                    || is_fetching
+                    || self.is_outside_jurisdiction(&it.entry))
                     && it.deleted_ms > horizon_ms
         });
         let undeleted: HashSet<_> = catalogue.undeleted().map(|(_, it)| it.id).collect();
@@ -315,7 +327,10 @@ impl PastStates {
     }
 
     /// Looks up a database that a client deleted in this cell.
-    pub(crate) async fn deleted_as(&self, uuid: DatabaseId) -> Result<Deletion, Failure> {
+    pub(crate) async fn find_deletion_by_uuid(
+        &self,
+        uuid: DatabaseId,
+    ) -> Result<Deletion, Failure> {
         erasures::refuse_erased(&*self.catalogue, uuid).await?;
         let is_match = |it: &Deletion| it.entry.uuid == uuid && it.entry.hidden().is_none();
         let first = LocalId::first(uuid);
@@ -334,8 +349,8 @@ impl PastStates {
     }
 
     /// Looks up a local id that the catalogue no longer lists.
-    async fn deleted(&self, database: LocalId) -> Result<Deletion, Failure> {
-        match self.record_of(database).await? {
+    async fn find_deletion(&self, database: LocalId) -> Result<Deletion, Failure> {
+        match self.recorded_deletion(database).await? {
             Some(deletion) => Ok(deletion),
             None => Ok(self.look_up(database).await?.deletion),
         }
@@ -347,10 +362,13 @@ impl PastStates {
         if origin.is_some() || self.databases.has(database) {
             return Ok(origin);
         }
-        Ok(self.record_of(database).await?.and_then(|it| it.origin))
+        Ok(self
+            .recorded_deletion(database)
+            .await?
+            .and_then(|it| it.origin))
     }
 
-    async fn record_of(&self, database: LocalId) -> Result<Option<Deletion>, Failure> {
+    async fn recorded_deletion(&self, database: LocalId) -> Result<Option<Deletion>, Failure> {
         let mut recorded = self.recorded(Some(database)).await?.into_iter();
         Ok(recorded.rfind(|it| it.entry.id == database))
     }

@@ -1,7 +1,7 @@
-//! Looks up deletions in the catalogue's history, if the catalogue has no record of them.
+//! Finds deleted databases that the catalogue's table of deletions lacks, by reading past states of the catalogue.
 //!
-//! Earlier versions made no record, or none while the history was off. Records also expire while the history is off, though its files
-//! do not.
+//! A row can be missing because earlier releases did not always write one. It can also expire while the history is disabled, during
+//! which time the database's history files are not removed.
 
 use std::collections::BTreeSet;
 
@@ -94,8 +94,8 @@ impl PastStates {
         })
     }
 
-    /// Whether the database was deleted during a gap: the catalogue still lists it where the catalogue's history first stops after
-    /// `written_ms`. The end of an epoch does not count, as a restore or recovery has then left the database out.
+    /// Whether the database was deleted while no history was being recorded. That is so if the last catalogue state before the first
+    /// gap after `written_ms` still lists it. A change of epoch, caused by a restore or recovery, is not a gap.
     pub(super) async fn is_deleted_in_gap(
         &self,
         database: LocalId,

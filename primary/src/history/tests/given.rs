@@ -72,7 +72,7 @@ async fn given_copy_answers_until_it_expires_and_is_undeleted_only_when_revealed
     let back = undelete().await.unwrap();
     assert!(back.name == "shop" && back.may_lack_writes, "{back:?}");
 
-    archive(&primary).pins.clear_requests();
+    archive(&primary).pins.clear_temporary_pins();
     archive(&primary).sweep_older(history, Duration::ZERO).await;
     let expired = history.position_at(&stay, now_ms).await.unwrap_err();
     assert!(expired.message.contains("not in its history"), "{expired}");

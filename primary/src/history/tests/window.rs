@@ -61,7 +61,7 @@ async fn every_bookmark_of_the_window_restores_to_its_checksum() {
     for day in 0..9 {
         clock.pass(DAY);
         let horizon_ms = clock.unix_ms() - u64::try_from(WINDOW.as_millis()).unwrap();
-        archive(&primary).pins.clear_requests();
+        archive(&primary).pins.clear_temporary_pins();
         let swept = archive(&primary).sweep_older(&*primary.history, WINDOW);
         swept.await;
         for (id, states) in &mut databases {

@@ -58,7 +58,7 @@ async fn held_back<'p>(
     let database = leader.new_database_id();
     let creation = Creation::begin(&primary.resources, database);
     leader
-        .list(database, new.create, new.request, new.origin)
+        .add_to_catalogue(database, new.create, new.request, new.origin)
         .await
         .unwrap();
     (database, creation)
@@ -170,7 +170,7 @@ async fn origin_outlives_its_parent_and_its_age_until_the_branch_has_it() {
     let folder = home.path().join(FOLDER).join(parent.to_string());
     let sweep = async |primary: &Primary| {
         let archive = primary.history.archive.as_ref().unwrap();
-        archive.pins.clear_requests();
+        archive.pins.clear_temporary_pins();
         archive.sweep_older(&*primary.history, Duration::ZERO).await;
         folder.exists()
     };

@@ -1,13 +1,11 @@
-//! Gives a large new database its first state without sending it through the log.
+//! Gives a large new branch its initial content without sending the pages through the Raft log.
 //!
-//! 1. Every member copies the origin from its own files and history. It verifies the copy, syncs it, and installs it as the
-//!    new database's files. These are now ahead of the log, as they may be after a restart.
-//! 2. When the leader and a majority have it, the leader commits a record without pages ([`Command::of_copy`]).
-//! 3. The state machine moves the committed position, whatever the files hold, so a replay gives the same verdicts. A
-//!    voter that lacks the state treats its copy as damaged: it answers nothing from it, and fetches it.
+//! 1. Every member copies the source state from its own files and history, verifies and syncs it, and installs it as the new database.
+//! 2. When the leader and a majority have done so, the leader commits a transaction without pages ([`Command::of_copy`]).
+//! 3. The state machine advances the committed position without checking the files, so that replay is deterministic. A voter that
+//!    lacks the content treats its copy as damaged, and fetches it from a peer.
 //!
-//! The database has no name meanwhile, and its UUID never gets other content. So after a crash, a full disk or a new leader
-//! it is deleted like any unfinished database, with all that the members wrote.
+//! The database stays hidden meanwhile. After a crash, a full disk or a leader change, it is deleted like any unfinished database.
 
 use std::future::ready;
 use std::time::Duration;
@@ -23,10 +21,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failures::not_leading;
 use crate::leader::Leader;
 
-/// Once a majority has copied, the other members get as much time again, and at least this. Late members fetch the copy.
+/// The least time to wait for the remaining members once a majority has made its copy. Late members fetch the copy instead.
 const MINORITY_WAIT_MIN: Duration = Duration::from_secs(5);
 /// The timeout of the commit, and the pause before retrying a transient refusal.
-const COMMIT_WAIT: Duration = Duration::from_secs(30);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 
 impl Leader<'_> {
@@ -71,7 +69,7 @@ impl Leader<'_> {
         let ((), has_majority) =
             tokio::try_join!(self.history.make_copy(link, clock_ms), majority)?;
         if has_majority {
-            let committed = timeout(COMMIT_WAIT, self.commit_copy(link, clock_ms)).await;
+            let committed = timeout(COMMIT_TIMEOUT, self.commit_copy(link, clock_ms)).await;
             committed.map_err(|_| not_leading())??;
         }
         Ok(has_majority)

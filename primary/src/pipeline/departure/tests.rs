@@ -37,7 +37,7 @@ async fn queue(handle: &DatabaseHandle, request: impl Future, jobs: usize) {
     tokio::select! {
         biased;
         _ = request => panic!("the writer is blocked"),
-        () = handle.has_queued(jobs) => {}
+        () = handle.wait_queued(jobs) => {}
     }
 }
 
@@ -61,7 +61,7 @@ async fn rule_2_a_hold_that_ends_in_doubt_lets_no_write_run_in_its_term() {
         let held = WriterHold::take(Arc::clone(&handle), term).await.unwrap();
         held.hold.set_in_doubt(true);
         let (written, ()) = tokio::join!(write(&handle, sql, term), async {
-            assert!(handle.drained().await);
+            assert!(handle.wait_drained().await);
             held.hold.set_in_doubt(is_in_doubt);
             drop(held);
         });
@@ -73,7 +73,7 @@ async fn rule_2_a_hold_that_ends_in_doubt_lets_no_write_run_in_its_term() {
     assert_eq!(
         handle
             .context
-            .departures
+            .write_fences
             .check(handle.id(), Term(term.0 + 1), || handle.uuid()),
         Ok(())
     );

@@ -19,14 +19,14 @@
 //! |---|---|
 //! | the client is idle or slow while others wait ([`open_transactions`]) | `EndReason::Idle` or `EndReason::Long` |
 //! | this node stops leading or dies, or another leader's transaction arrives | `EndReason::Lost`, from any leader |
-//! | the same happens after COMMIT was proposed | the outcome in the log |
+//! | the same happens after COMMIT was proposed | the outcome in the Raft log |
 //! | a peer's copy replaces the database | `EndReason::Lost` |
 //! | the database is deleted | the failure that there is no such database |
 //!
 //! If a transaction is lost before its first statement, the gateway begins it again.
 //!
-//! A checkpoint after an apply finds no lock held. A purge of the log and a restore wait for the lock as a write does.
-//! The engine ends the transaction if anything else changes the database.
+//! A Raft log purge and a restore wait for the write lock as a write does. The checkpoint that follows applying a commit need not
+//! wait, as the lock is free then. The engine ends the transaction if anything else changes the database.
 
 mod open_transactions;
 mod read_transactions;

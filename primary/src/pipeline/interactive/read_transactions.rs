@@ -3,10 +3,10 @@
 //! Each has its own reader ([`PinnedRead`]), which sees one snapshot. A reader takes memory and files, and keeps the WAL from being
 //! reset. So readers are limited:
 //!
-//! - A database has [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more
-//!   readers than its budget has.
-//! - All readers count as blocking if a transaction waits for one. Readers of an old snapshot count as blocking if a checkpoint could
-//!   not finish. Blocking readers time out as a holder of the write lock does: after 5 s without a statement, or after 30 s.
+//! - A database has at most [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more readers
+//!   than its budget has.
+//! - A transaction that blocks others times out after 5 s without a statement, or 30 s in total. It blocks others if another
+//!   transaction is waiting for a reader, or if its old snapshot kept a checkpoint from finishing.
 //! - Other transactions end after 10 minutes without a statement, or when the node detects that their client has disconnected.
 
 use std::collections::HashMap;
@@ -28,10 +28,10 @@ use crate::failures::{read_failure, shut_down};
 
 /// The most pinned readers of one database.
 const READERS_MAX: usize = 32;
-/// A reader with a larger schema is refused while all schemas take too much memory.
+/// While the node's parsed schemas exceed their memory budget, new readers are refused for schemas larger than this.
 const SMALL_SCHEMA_BYTES_MAX: usize = 256 << 10;
 /// The most read transactions of one database, with or without a reader.
-const ALL_MAX: usize = 1000;
+const TRANSACTIONS_MAX: usize = 1000;
 
 #[derive(Debug)]
 pub(crate) struct ReadTransactions {
@@ -48,7 +48,7 @@ pub(crate) struct ReadTransactions {
 struct Entry {
     /// Distinguishes successive transactions with the same id.
     serial: u64,
-    /// The number of the next step.
+    /// The number expected on the transaction's next request.
     number: u32,
     since: Instant,
     /// When the last step ended.
@@ -75,7 +75,7 @@ pub(crate) struct PinnedReader {
     _permits: (OwnedSemaphorePermit, Reservation),
 }
 
-/// The result of looking a transaction up for a step.
+/// The result of looking up the transaction that a request belongs to.
 pub(crate) enum Lookup<'r> {
     Here(ActiveStep<'r>),
     /// The step has run before, or earlier steps are missing.
@@ -84,7 +84,7 @@ pub(crate) enum Lookup<'r> {
     NotHere,
 }
 
-/// A transaction during a step. It ends if this is dropped without [`ActiveStep::put_back`], as when the client is gone.
+/// A transaction while one of its requests runs. Dropping this without [`ActiveStep::put_back`] ends the transaction.
 pub(crate) struct ActiveStep<'r> {
     transactions: &'r ReadTransactions,
     name: RequestId,
@@ -131,10 +131,11 @@ impl ReadTransactions {
             _registration: registration,
         };
         let mut all = self.all.lock();
-        if all.len() >= ALL_MAX && !all.contains_key(&name) {
+        if all.len() >= TRANSACTIONS_MAX && !all.contains_key(&name) {
             drop(all);
-            let text =
-                format!("{ALL_MAX} transactions are open in this database: it takes no more");
+            let text = format!(
+                "{TRANSACTIONS_MAX} transactions are open in this database: it takes no more"
+            );
             return Err(Failure::overloaded(text));
         }
         let older = all.insert(name, entry);

@@ -1,4 +1,4 @@
-//! Runs one step of an interactive transaction, on its reader or on the writer.
+//! Runs one *step* of an interactive transaction: a request with its BEGIN, statements, COMMIT or ROLLBACK.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{EndReason, Mode, Run};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term};
-use tidemark_replication::read::INLINE_WAIT;
+use tidemark_replication::read::INLINE_TIMEOUT;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -20,7 +20,7 @@ use crate::pipeline::handle::{DatabaseHandle, GRACE};
 use crate::pipeline::spans::Spans;
 use crate::pipeline::writer::Writer;
 
-/// One step of an interactive transaction.
+/// Runs one request (a *step*) of an interactive transaction.
 pub(crate) struct StepRunner<'a, C> {
     pub(crate) handle: &'a Arc<DatabaseHandle>,
     pub(crate) name: RequestId,
@@ -34,7 +34,7 @@ pub(crate) struct StepRunner<'a, C> {
 }
 
 impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> {
-    /// `after` is the sequence number of the request's bookmark.
+    /// Begins the transaction. `after` is the sequence number of the request's bookmark.
     pub(crate) async fn begin(&self, mode: Mode, after: Seq) -> Result<StepOutcome, Failure> {
         let handle = self.handle;
         if mode == Mode::Write {
@@ -136,7 +136,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             let reader = match known {
                 Some(reader) => reader,
                 None => {
-                    // A replica may have shown a state that is not applied here yet.
+                    // Apply all commits before taking the snapshot: the client may already have seen them on a replica.
                     let applied = within(deadline, handle.caught_up()).await?;
                     applied.map_err(|_| not_leading())?;
                     let transactions = &handle.read_transactions;
@@ -145,7 +145,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                         .await
                     {
                         Ok(reader) => Arc::new(Mutex::new(reader)),
-                        Err(failure) => return refused(step, failure),
+                        Err(failure) => return fail_step(step, failure),
                     }
                 }
             };
@@ -158,7 +158,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             let has_answered = reader.lock().pinned.has_answered();
             if is_new
                 && has_answered
-                && let Some(end) = unconfirmed((self.confirm)().await)
+                && let Some(end) = outcome_if_unconfirmed((self.confirm)().await)
             {
                 return Ok(end);
             }
@@ -171,7 +171,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                 }
                 Err(ReadError::NotReadOnly { .. }) => {}
                 Err(error) => {
-                    return refused(
+                    return fail_step(
                         step,
                         read_failure(error, self.handle.uuid(), deadline.limit),
                     );
@@ -180,10 +180,10 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         }
         if mode == Mode::Read {
             let text = "attempt to write a readonly database: SQLITE_READONLY: the transaction was begun to read";
-            return refused(step, Failure::new(FailureKind::Sql, text));
+            return fail_step(step, Failure::new(FailureKind::Sql, text));
         }
         if !rights.has(Right::Write) {
-            return refused(step, Failure::lacks(Right::Write));
+            return fail_step(step, Failure::lacks(Right::Write));
         }
         handle.note_write(&run.statements);
         self.upgrade(step, rights, run).await
@@ -197,7 +197,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     ) -> Result<Result<(Rendered, Position), ReadError>, Failure> {
         let (context, expires) = (&self.handle.context, self.deadline.expires.into_std());
         let inline = Control {
-            deadline: expires.min(std::time::Instant::now() + INLINE_WAIT),
+            deadline: expires.min(std::time::Instant::now() + INLINE_TIMEOUT),
             steps_max: Some(context.inline_steps_max),
         };
         let (bounds, served_by) = (context.answer, context.served_by.clone());
@@ -228,7 +228,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     ) -> Result<StepOutcome, Failure> {
         let read = step.position();
         if let Err(failure) = check_unchanged(read, self.handle.database().position()) {
-            return refused(step, failure);
+            return fail_step(step, failure);
         }
         let (after, reader) = (step.state().after, step.state().reader.as_deref());
         let savepoints = reader.map(|reader| reader.lock().pinned.savepoints().to_vec());
@@ -239,16 +239,16 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         };
         match self.lock(start, after).await {
             Ok(_) => drop(step),
-            Err(failure) if failure.kind == FailureKind::Sql => return refused(step, failure),
+            Err(failure) if failure.kind == FailureKind::Sql => return fail_step(step, failure),
             // SQLite also reports "busy" if others write for too long. The client may try again.
             Err(failure) if failure.kind == FailureKind::Deadline => {
-                return refused(step, Failure::overloaded(failure.message));
+                return fail_step(step, Failure::overloaded(failure.message));
             }
             Err(failure) => return Err(failure),
         }
         // Confirm leadership, unless the transaction's first read has already done so.
         if read.is_none()
-            && let Some(end) = unconfirmed(self.confirm_or_abandon().await)
+            && let Some(end) = outcome_if_unconfirmed(self.confirm_or_abandon().await)
         {
             return Ok(end);
         }
@@ -329,15 +329,15 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     }
 }
 
-/// Refuses a step and leaves its transaction open.
-fn refused(step: ActiveStep<'_>, failure: Failure) -> Result<StepOutcome, Failure> {
+/// Fails the current request, and leaves its transaction open.
+fn fail_step(step: ActiveStep<'_>, failure: Failure) -> Result<StepOutcome, Failure> {
     step.put_back();
     let is_open = true;
     Ok(StepOutcome::Refused { failure, is_open })
 }
 
-/// The outcome of a step if the leader was not confirmed. The transaction has then ended, and the client may try again.
-fn unconfirmed(leads: Result<bool, Failure>) -> Option<StepOutcome> {
+/// Returns the outcome to report if leadership could not be confirmed, which ends the transaction. Otherwise returns `None`.
+fn outcome_if_unconfirmed(leads: Result<bool, Failure>) -> Option<StepOutcome> {
     match leads {
         Ok(true) => None,
         Ok(false) => Some(StepOutcome::NotLeading),

@@ -1,11 +1,11 @@
-//! The write lock of a database: the writer's side of an interactive transaction.
+//! The write lock of a database, which an interactive transaction holds from its first write to its end.
 //!
-//! A transaction gets the lock only when no proposal is in flight. It would otherwise block their apply, and its reads,
-//! which are answered at once, must rest on committed state. An ordinary write whose record is proposed in interleaved
-//! chunks also holds the lock, so that no later write of this database overtakes it.
+//! The lock is granted only when no Raft proposal is in flight. An open transaction would block applying those proposals, and must
+//! not read their uncommitted changes. A large write that is proposed in chunks also holds the lock, so that no later write overtakes
+//! it.
 //!
-//! Waiting writes go before the next interactive transaction, so a write waits for at most one of those. If many clients
-//! in a row forget to commit, each gets half the idle time of the one before, down to a bound.
+//! Queued ordinary writes run before the next interactive transaction, so each waits for at most one. The idle timeout is halved
+//! after each consecutive abandoned transaction, down to a minimum.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ use crate::sabotage;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// The lower bound of the idle timeout, which shrinks after abandoned transactions. Allows a round trip around the world.
 const IDLE_MIN: Duration = Duration::from_millis(300);
-/// The idle timeout if no other client waits. An open transaction still blocks log purges and keeps files open.
-const ALONE_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The idle timeout if no other client waits. An open transaction still blocks Raft log purges and keeps files open.
+const UNCONTENDED_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a transaction may take while others wait.
-const LENGTH_MAX: Duration = Duration::from_secs(30);
+const DURATION_MAX: Duration = Duration::from_secs(30);
 /// How many waiting writes run in a row before the writer applies what was committed meanwhile.
 const JOBS_IN_ROW_MAX: usize = 32;
-/// How many reasons for ended transactions are kept, to report at their clients' next step.
+/// How many reasons for ended transactions are kept, to report at their clients' next request.
 const ENDED_MAX: usize = 256;
 
 /// A job that waits for the lock.
@@ -51,7 +51,7 @@ type Job = Box<dyn FnOnce(&mut Writer) + Send>;
 /// What a transaction has done before it takes the lock.
 #[derive(Debug, Default)]
 pub(crate) struct ReadPhase {
-    /// The number of the next step.
+    /// The number expected on the transaction's next request.
     pub(crate) number: u32,
     /// The position of the snapshot that the transaction has read. It must not continue on another state.
     pub(crate) read: Option<Position>,
@@ -75,10 +75,10 @@ pub(crate) struct LockRequest {
     pub(crate) granted: oneshot::Sender<Result<Option<Position>, Failure>>,
 }
 
-/// The outcome of a step.
+/// The outcome of one request of an interactive transaction.
 #[derive(Debug)]
 pub(crate) enum StepOutcome {
-    /// The step ran on this state.
+    /// The request succeeded, with these results, at this position.
     Done(Rendered, Position),
     Refused {
         failure: Failure,
@@ -98,7 +98,7 @@ struct OpenTransaction {
     after: Seq,
     permit: OwnedSemaphorePermit,
     begun: InFlightGuard,
-    /// The number of the next step.
+    /// The number expected on the transaction's next request.
     number: u32,
     since: Instant,
     /// When the last step ended.
@@ -277,7 +277,7 @@ impl WriteLock<'_> {
     fn begin(&mut self, request: &LockRequest) -> Result<Position, Failure> {
         let (writer, start) = (&mut *self.writer, &request.start);
         let limit = request.deadline.limit;
-        writer.may_run(request.term)?;
+        writer.check_may_run(request.term)?;
         check_unchanged(start.read, writer.owner.position())?;
         let control = Control::until(request.deadline.expires.into_std());
         let began = writer.owner.begin(&control);
@@ -316,12 +316,12 @@ impl WriteLock<'_> {
         self.note_use();
         match (ran, self.writer.owner.position()) {
             (Ok(()), Some(position)) => StepOutcome::Done(sink.finish(), position),
-            (Ok(()), None) => self.lose(),
+            (Ok(()), None) => self.end_as_lost(),
             (Err(error), _) => self.refuse_step(error, deadline.limit),
         }
     }
 
-    /// Commits the transaction. Returns `None` if the result goes to `answer`: from the log, or from an earlier try.
+    /// Commits the transaction. Returns `None` if the outcome is sent through `answer`, or else why the COMMIT was rejected.
     pub(crate) fn commit(
         &mut self,
         (name, number): (RequestId, u32),
@@ -428,7 +428,7 @@ impl WriteLock<'_> {
                 holder.number += 1;
                 return Ok(());
             }
-            return Err(self.lose());
+            return Err(self.end_as_lost());
         }
         Err(StepOutcome::Ended(self.how_it_ended(name)))
     }
@@ -463,12 +463,12 @@ impl WriteLock<'_> {
         StepOutcome::Refused { failure, is_open }
     }
 
-    fn lose(&mut self) -> StepOutcome {
+    fn end_as_lost(&mut self) -> StepOutcome {
         self.end(Some(EndReason::Lost));
         StepOutcome::Ended(EndReason::Lost)
     }
 
-    /// Rolls back the holder's transaction. Its client gets `reason` with its next step.
+    /// Rolls back the holder's transaction. Its client gets `reason` with its next request.
     fn end(&mut self, reason: Option<EndReason>) {
         let Some(holder) = self.release() else { return };
         if let Some(reason) = reason {
@@ -506,11 +506,11 @@ pub(crate) fn overdue(
         let halved = IDLE_MAX / 2_u32.saturating_pow(abandoned.min(8));
         halved.max(IDLE_MIN)
     } else {
-        ALONE_IDLE_MAX
+        UNCONTENDED_IDLE_MAX
     };
     if idle >= idle_max {
         Some(EndReason::Idle { after: idle })
-    } else if blocks_others && length >= LENGTH_MAX {
+    } else if blocks_others && length >= DURATION_MAX {
         Some(EndReason::Long { after: length })
     } else {
         None

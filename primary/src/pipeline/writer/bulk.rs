@@ -58,7 +58,7 @@ impl Writer {
             if writer.owner.tip().is_some_and(|tip| tip.seq != Seq::ZERO) {
                 return Ok((Rendered::default(), None));
             }
-            // Bookmarks already name this position, so every try has the sequence number 1. All have the same content.
+            // Always use sequence number 1, which issued bookmarks already refer to. That is safe, as every try has the same content.
             stamp.after = Seq::ZERO;
             let read = |page, into: &mut _| content.page(page, into);
             let transaction = writer.owner.restore(content.hashes(), read, &stamp, &[])?;
@@ -74,14 +74,14 @@ impl Writer {
     ) {
         // Propose the batch first, so that it does not wait for this long execution.
         self.propose_batch();
-        let Some(write) = self.unless_repeated(write) else {
+        let Some(write) = self.skip_if_retry(write) else {
             return;
         };
         let stamp = self.stamp(write.request, Seq::ZERO);
         let execution = self
-            .may_run(write.term)
+            .check_may_run(write.term)
             .and_then(|()| run(self, stamp).map_err(|error| self.failure(error, limit)));
-        self.conclude(execution, write);
+        self.finish_execution(execution, write);
         self.propose_batch();
     }
 }

@@ -1,17 +1,17 @@
 //! Checkpoints copy the WAL to the database file, so that the WAL can start over.
 //!
-//! 1. A checkpoint begins when the WAL has grown by [`DUE_FRAMES`], or when the log is to be purged. For a purge, a SQL
-//!    thread first writes the request table.
+//! 1. A checkpoint begins when the WAL has grown by [`DUE_FRAMES`], or before the Raft log is purged. For a purge, a SQL thread first
+//!    saves the request table, which deduplicates retries.
 //! 2. A SQL thread copies the frames to the database file and syncs it ([`tidemark_engine::Copier`]). Writes continue.
 //! 3. Frames that came meanwhile are copied in the same way, until at most [`REST_FRAMES`] are left.
-//! 4. The writer copies those itself, between two writes. The position is now durable without the log, and the next apply
-//!    starts the WAL over. If a transaction holds the write lock, a purge waits for it as a write does.
+//! 4. The writer copies those itself, between two writes. The position is now durable without the Raft log, and the next apply starts
+//!    the WAL over. If a transaction holds the write lock, a purge waits for it as a write does.
 //!
 //! If writes come faster than the disk copies them, the WAL grows by up to [`FRAMES_MAX`]. Step 4 then copies all that is
 //! left, and writes wait for it.
 //!
-//! A reader's snapshot keeps later frames out of the database file. For a purge, step 4 then syncs the WAL instead. So a
-//! slow export makes its own database's WAL grow, and not the log.
+//! A reader's snapshot keeps later frames out of the database file. For a purge, step 4 then syncs the WAL instead. So a slow export
+//! makes its own database's WAL grow, and not the Raft log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -46,7 +46,7 @@ pub(super) struct Checkpoints {
     /// Callers whose request table is not durable yet. A SQL thread writes it for the first of them.
     saving: VecDeque<PersistReply>,
     /// Callers that wait for the checkpoint to finish, each with the position up to which the request table is durable.
-    asked: Vec<(PersistReply, Position)>,
+    reply_to: Vec<(PersistReply, Position)>,
 }
 
 impl Writer {
@@ -68,9 +68,9 @@ impl Writer {
         frames - self.checkpoints.last
     }
 
-    /// Saves the request table and starts a checkpoint, so that the log can be purged (step 1).
-    pub(crate) fn persist(&mut self, asked: PersistReply) {
-        self.checkpoints.saving.push_back(asked);
+    /// Saves the request table and starts a checkpoint, so that the Raft log can be purged (step 1).
+    pub(crate) fn persist(&mut self, reply_to: PersistReply) {
+        self.checkpoints.saving.push_back(reply_to);
         if self.checkpoints.saving.len() == 1 {
             self.save_requests();
         }
@@ -85,7 +85,7 @@ impl Writer {
             .unsaved()
             .filter(|_| !self.replaced && !self.deleted);
         let Some(table) = table else {
-            return self.requests_saved(Ok(at));
+            return self.on_requests_saved(Ok(at));
         };
         let Some(handle) = self.handle.upgrade() else {
             return self.checkpoints.saving.clear();
@@ -95,28 +95,28 @@ impl Writer {
             move || table.save(&directory),
             move |writer, saved| {
                 let saved = saved.map(|saved| writer.requests.lock().note_saved(saved));
-                writer.requests_saved(saved.map(|()| at));
+                writer.on_requests_saved(saved.map(|()| at));
             },
         );
     }
 
     /// Continues after saving the request table. A failure is not fatal: the file is replaced whole, so it can be retried.
-    fn requests_saved(&mut self, saved: io::Result<Position>) {
-        let asked = self
+    fn on_requests_saved(&mut self, saved: io::Result<Position>) {
+        let reply_to = self
             .checkpoints
             .saving
             .pop_front()
             .expect("it was written for the first");
         match saved {
             Ok(at) => {
-                self.checkpoints.asked.push((asked, at));
+                self.checkpoints.reply_to.push((reply_to, at));
                 if !self.checkpoints.copying {
                     self.continue_copy();
                 }
             }
             Err(source) => {
                 // Ignore a failed send: the caller may have been cancelled.
-                let _ = asked.send(Err(EngineError::Io {
+                let _ = reply_to.send(Err(EngineError::Io {
                     doing: "write the table of requests in",
                     path: self.directory.clone(),
                     source,
@@ -163,7 +163,7 @@ impl Writer {
 
     /// Finishes the checkpoint on the writer (step 4).
     fn copy_rest(&mut self) {
-        if self.checkpoints.asked.is_empty() {
+        if self.checkpoints.reply_to.is_empty() {
             self.checkpoint();
         } else if self.owner.is_interactive() && self.owner.position() != Some(self.owner.durable())
         {
@@ -178,11 +178,11 @@ impl Writer {
     }
 
     fn finish_persist(&mut self) {
-        for (asked, saved) in std::mem::take(&mut self.checkpoints.asked) {
-            // Report the older position: the request ids committed since the request table was saved are only in the log.
+        for (reply_to, saved) in std::mem::take(&mut self.checkpoints.reply_to) {
+            // Report the older position: the request ids committed since the request table was saved are only in the Raft log.
             let older = |durable| std::cmp::min_by(saved, durable, Position::age);
             // Ignore a failed send: the caller may have been cancelled.
-            let _ = asked.send(self.make_durable().map(older));
+            let _ = reply_to.send(self.make_durable().map(older));
         }
     }
 

@@ -17,7 +17,7 @@ pub(super) struct ApplyCounter {
 impl Writer {
     pub(super) fn count_apply(&mut self) {
         self.applies.count += 1;
-        // Never buffer the catalogue's pages: startup and the offline tools read its files before the log.
+        // Never buffer the catalogue's pages: startup and the offline tools read its files without replaying the Raft log.
         let is_catalogue = self.database.id() == LocalId::CATALOGUE;
         if self.applies.count == BUSY_APPLIES && !is_catalogue {
             let pool = &self.context.environment.budget.dirty_page_bytes;

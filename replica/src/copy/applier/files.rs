@@ -17,7 +17,7 @@ use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
 
 /// How long to wait for listeners to close the files. Files still open after that cause a storage failure, which is retried.
-const LISTENERS_WAIT: Duration = Duration::from_secs(30);
+const LISTENERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason for not reading a copy whose files differ from what was written.
 const CHANGED: &str = "pages changed on disk";
@@ -51,7 +51,7 @@ impl Applier {
             return;
         }
         if failed_before {
-            // Transactions of the old subscription may still be in flight. Only a resync separates them from the new ones.
+            // Request a resync, so that transactions still in flight from the old subscription are not mistaken for new ones.
             self.request_resync(copy);
         } else {
             self.follow(copy);
@@ -80,7 +80,7 @@ impl Applier {
                 self.set_damaged(copy, &reason);
             }
             Err(OpenFailure::Storage(reason)) => {
-                self.storage_failed(copy, reason);
+                self.on_storage_error(copy, reason);
                 return false;
             }
         }
@@ -119,8 +119,7 @@ impl Applier {
         Ok(position)
     }
 
-    /// Closes the files. The applier continues with `after` once their reads have ended and `pause` has passed. Every read has a
-    /// deadline.
+    /// Closes the files, and runs `after` once all reads in flight have finished or timed out and `pause` has passed.
     pub(super) fn release(
         &mut self,
         copy: &Arc<DatabaseCopy>,
@@ -146,7 +145,7 @@ impl Applier {
             if let Some(mut released) = released {
                 while released.recv().await.is_some() {}
                 // A listener may still read the old pages of a large transaction.
-                poll_until(LISTENERS_WAIT, || !is_open(&copy.directory())).await;
+                poll_until(LISTENERS_TIMEOUT, || !is_open(&copy.directory())).await;
             }
             tokio::time::sleep(pause).await;
             copy.send(Command::Released);
@@ -178,8 +177,8 @@ impl Applier {
         }
     }
 
-    /// Closes files that failed, and opens them again after a pause. Their content then decides which state they hold.
-    pub(super) fn storage_failed(
+    /// Handles a storage error: closes the files, and reopens them after a backoff. The position is then read from the files.
+    pub(super) fn on_storage_error(
         &mut self,
         copy: &Arc<DatabaseCopy>,
         error: impl Into<Box<dyn Error + Send + Sync>>,
@@ -216,7 +215,7 @@ impl Applier {
         match owner.checkpoint(mode) {
             Ok(_) => self.frames_checkpointed = frames,
             Err(EngineError::Damaged { .. }) => self.on_verify(copy),
-            Err(error) => self.storage_failed(copy, error),
+            Err(error) => self.on_storage_error(copy, error),
         }
     }
 
@@ -236,8 +235,8 @@ impl Applier {
             .and_then(|mut snapshot| Ok(snapshot.checksum()? == snapshot.position().checksum));
         match intact {
             Ok(true) => {}
-            Ok(false) | Err(EngineError::Damaged { .. }) => self.pages_changed(copy),
-            Err(error) => self.storage_failed(copy, error),
+            Ok(false) | Err(EngineError::Damaged { .. }) => self.on_corrupt_pages(copy),
+            Err(error) => self.on_storage_error(copy, error),
         }
     }
 
@@ -246,14 +245,14 @@ impl Applier {
             return; // it is known
         }
         match self.phase {
-            Phase::Idle | Phase::Following => self.pages_changed(copy),
+            Phase::Idle | Phase::Following => self.on_corrupt_pages(copy),
             // A resync is under way. Marking the damage makes it build a new file, and check the hash of every page that it reuses.
             Phase::ImageRequested | Phase::Resync(_) => self.set_damaged(copy, CHANGED),
             Phase::Releasing(_) => {}
         }
     }
 
-    pub(super) fn pages_changed(&mut self, copy: &Arc<DatabaseCopy>) {
+    pub(super) fn on_corrupt_pages(&mut self, copy: &Arc<DatabaseCopy>) {
         tracing::error!(db = %self.id, "pages of a database changed on disk");
         self.resources.metrics.resync("damaged");
         self.set_damaged(copy, CHANGED);

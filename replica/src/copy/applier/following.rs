@@ -10,7 +10,7 @@ use tidemark_protocol::{LocalId, Transaction};
 use tidemark_replication::stream::ReplicaMessage;
 use tracing::{Span, debug, debug_span, field};
 
-use super::{Applier, DROPPED_PAUSE, PARENT_PAUSE_MIN, PAUSE_MAX, Phase, WITHHELD_MAX};
+use super::{Applier, DROPPED_PAUSE, NOT_YET_REPLIES_MAX, PARENT_PAUSE_MIN, PAUSE_MAX, Phase};
 use crate::copy::set_aside::is_superseded;
 use crate::copy::{Command, DatabaseCopy};
 use crate::copy_status::Condition;
@@ -69,7 +69,7 @@ impl Applier {
         transactions: &[Transaction],
     ) {
         let budget = self.resources.budget();
-        if self.asleep.is_some() && budget.is_short_for_commits() {
+        if self.asleep.is_some() && budget.is_far_over_open_limit() {
             // Close the copy again after this batch: resources are short, and transactions can open copies faster than idle ones close.
             copy.send(Command::Sleep);
         } else {
@@ -108,7 +108,7 @@ impl Applier {
                 self.resources.metrics.applied_batches.inc();
                 self.checkpoint_if_due(copy);
             }
-            Err(ApplyError::Storage(error)) => self.storage_failed(copy, error),
+            Err(ApplyError::Storage(error)) => self.on_storage_error(copy, error),
             Err(error @ ApplyError::Checksum { .. }) => {
                 tracing::error!(db = %self.id, %error, "a copy has diverged");
                 self.resources.metrics.resync("diverged");
@@ -126,7 +126,7 @@ impl Applier {
     pub(super) fn on_dropped(&mut self, copy: &Arc<DatabaseCopy>) {
         if self.outbox.as_ref().is_some_and(|it| it.is_to_parent()) {
             // The database may still exist, but be outside the parent's jurisdictions or not fit on its disk.
-            copy.refused();
+            copy.mark_refused();
             return self.retry_parent(copy, PAUSE_MAX);
         }
         // Keep the files and retry: only the catalogue decides on deletion. The source may also get the database a little after its
@@ -137,8 +137,8 @@ impl Applier {
     }
 
     pub(super) fn on_not_yet(&mut self, copy: &Arc<DatabaseCopy>) {
-        if self.withheld >= WITHHELD_MAX {
-            copy.refused();
+        if self.withheld >= NOT_YET_REPLIES_MAX {
+            copy.mark_refused();
         }
         self.retry_parent(copy, DROPPED_PAUSE);
     }

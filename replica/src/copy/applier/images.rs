@@ -62,7 +62,7 @@ impl Applier {
             Some(paused) => (paused.receiver, paused.old),
             None => match ImageReceiver::open(&copy.directory(), self.id) {
                 Ok(receiver) => (receiver, None),
-                Err(error) => return self.resync_failed(copy, &error),
+                Err(error) => return self.on_resync_error(copy, &error),
             },
         };
         let old = old.unwrap_or_else(|| self.old_pages(copy));
@@ -109,7 +109,7 @@ impl Applier {
         })
     }
 
-    /// Starts receiving an image, unless its position shows that the source lacks this copy's state. Newer sources report that themselves.
+    /// Starts receiving an image, unless it would roll this copy back. Sources of newer releases also check this themselves.
     pub(super) fn on_image_begin(
         &mut self,
         copy: &Arc<DatabaseCopy>,
@@ -142,7 +142,7 @@ impl Applier {
         });
     }
 
-    /// Requests another image after a pause. Only a new resync separates the rest of the rejected image from what follows.
+    /// Requests a new resync after a pause, so that the rest of the rejected image is not mistaken for new messages.
     fn on_older_image(&mut self, copy: &Arc<DatabaseCopy>) {
         self.resyncs_failed = self.resyncs_failed.max(1);
         self.on_not_yet(copy);
@@ -157,7 +157,7 @@ impl Applier {
         match &mut self.phase {
             Phase::Resync(resync) => {
                 if let Err(error) = step(resync) {
-                    self.resync_failed(copy, &error);
+                    self.on_resync_error(copy, &error);
                 }
             }
             Phase::Idle | Phase::ImageRequested => {} // of an image that was given up
@@ -189,9 +189,9 @@ impl Applier {
             Ok(complete) => complete,
             // A local page differs from its known hash, which was sent unchecked. The next attempt hashes the actual pages.
             Err(AssemblyError::Changed { .. }) if !resync.was_damaged => {
-                return self.pages_changed(copy);
+                return self.on_corrupt_pages(copy);
             }
-            Err(error) => return self.resync_failed(copy, &error),
+            Err(error) => return self.on_resync_error(copy, &error),
         };
         tracing::info!(db = %self.id, received, kept, "an image is complete");
         let metrics = &self.resources.metrics;
@@ -208,11 +208,11 @@ impl Applier {
             Image::Same => self.phase = Phase::Following,
         }
         if let (Phase::Following, Some(position)) = (&self.phase, self.position()) {
-            self.in_sync(copy, position);
+            self.finish_resync(copy, position);
         }
     }
 
-    fn in_sync(&mut self, copy: &Arc<DatabaseCopy>, position: Position) {
+    fn finish_resync(&mut self, copy: &Arc<DatabaseCopy>, position: Position) {
         tracing::info!(db = %self.id, %position, "a database is in sync");
         self.resyncs_failed = 0;
         self.has_applied = true;
@@ -230,9 +230,9 @@ impl Applier {
         }
     }
 
-    /// Handles a failed image. If the source broke the protocol, the connection is closed. Otherwise the applier tries again without
-    /// the old pages, and after a second failure with pauses, because the disk is probably full.
-    pub(super) fn resync_failed(&mut self, copy: &Arc<DatabaseCopy>, error: &AssemblyError) {
+    /// Handles a failed resync. A protocol violation closes the connection. Otherwise the applier requests all pages again:
+    /// immediately after the first failure, and with backoff after later ones, because the disk is probably full.
+    pub(super) fn on_resync_error(&mut self, copy: &Arc<DatabaseCopy>, error: &AssemblyError) {
         tracing::warn!(db = %self.id, error = with_causes(error), "resynchronising a database failed");
         self.resyncs_failed += 1;
         self.phase = Phase::Idle;
@@ -256,22 +256,22 @@ impl Applier {
         if let Err(error) = prepared.install() {
             // Reopen the old file, which still exists unless the install had begun to replace it.
             if self.reopen(copy) {
-                self.resync_failed(copy, &error.into());
+                self.on_resync_error(copy, &error.into());
             }
             return;
         }
         fail::fail_point!("replica::after_install");
         if let Err(error) = set_aside::clear_superseded(&copy.directory()) {
-            return self.storage_failed(copy, error);
+            return self.on_storage_error(copy, error);
         }
         match self.open(copy) {
-            Ok(Some(opened)) if opened == position => self.in_sync(copy, position),
+            Ok(Some(opened)) if opened == position => self.finish_resync(copy, position),
             Ok(opened) => {
                 let reason = format!("installed {position}, found {opened:?}");
-                self.storage_failed(copy, reason);
+                self.on_storage_error(copy, reason);
             }
-            Err(OpenFailure::Damaged(reason)) => self.storage_failed(copy, reason),
-            Err(OpenFailure::Storage(error)) => self.storage_failed(copy, error),
+            Err(OpenFailure::Damaged(reason)) => self.on_storage_error(copy, reason),
+            Err(OpenFailure::Storage(error)) => self.on_storage_error(copy, error),
         }
     }
 }

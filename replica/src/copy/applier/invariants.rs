@@ -1,4 +1,4 @@
-//! The invariants of a copy between any two steps of its applier.
+//! The invariants of a copy between any two commands of its applier. The *slot* is the field from which readers get the database.
 //!
 //! ```text
 //! published <= position that readers see = position of the owner       (while the slot is filled)
@@ -6,7 +6,7 @@
 //!
 //! - The slot holds the files that the applier has open, or nothing.
 //! - A damaged copy is never in the slot, and publishes no position.
-//! - Files are not open while the copy sleeps or waits for their last reads.
+//! - Files are not open while the copy is asleep (closed as idle) or waiting for its last readers.
 //!
 //! All of it is cheap, and checked in every build.
 

@@ -20,7 +20,7 @@ impl Applier {
             return self.on_verify(copy);
         }
         let quiet = matches!(self.phase, Phase::Idle | Phase::Following);
-        // Do not close during a read: that would block all reads and transactions until it ends. Two references are ours and the slot's.
+        // Do not close during a read, which would block all other work until it ends. With no reader, only we and `copy` hold a reference.
         let is_read = || copy.peek().is_some_and(|open| Arc::strong_count(&open) > 2);
         if !quiet
             || is_read()
@@ -36,7 +36,7 @@ impl Applier {
                 // A reader keeps the WAL from being emptied. A later tick tries again.
                 Ok(_) => return,
                 Err(EngineError::Damaged { .. }) => return self.on_verify(copy),
-                Err(error) => return self.storage_failed(copy, error),
+                Err(error) => return self.on_storage_error(copy, error),
             }
         }
         // A read may have begun during the checkpoint.
@@ -69,7 +69,7 @@ impl Applier {
                 false
             }
             Err(OpenFailure::Storage(reason)) => {
-                self.storage_failed(copy, reason);
+                self.on_storage_error(copy, reason);
                 false
             }
         }

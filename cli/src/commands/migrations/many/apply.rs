@@ -10,8 +10,8 @@ use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
 use tidemark_protocol::pattern::{NamePattern, PatternError};
 
-use super::{Inspection, Many, TEMPLATE_FAILED};
-use crate::commands::migrations::apply::{Applied, PLANS_MAX, keeps_changing};
+use super::{BulkMigrator, Inspection, TEMPLATE_FAILED};
+use crate::commands::migrations::apply::{Applied, PLAN_ATTEMPTS_MAX, contention_error};
 use crate::commands::migrations::{Checks, changed_files};
 use crate::output::counted;
 use crate::terminal;
@@ -43,7 +43,7 @@ impl Canaries {
         number.or_else(|_| text.parse().map(Self::Named))
     }
 
-    fn have(&self, at: usize, name: &str) -> bool {
+    fn includes(&self, at: usize, name: &str) -> bool {
         match self {
             Self::First(count) => at < *count,
             Self::Named(pattern) => pattern.matches(name),
@@ -60,7 +60,7 @@ struct Tally {
     behind: HashSet<DatabaseId>,
 }
 
-impl Many<'_> {
+impl BulkMigrator<'_> {
     pub(in super::super) async fn apply(
         &self,
         args: &RolloutArgs,
@@ -75,7 +75,7 @@ impl Many<'_> {
         if let Some(wanted) = &args.canary {
             let chosen = tenants
                 .enumerate()
-                .filter(|(at, it)| wanted.have(*at, &it.name));
+                .filter(|(at, it)| wanted.includes(*at, &it.name));
             canaries.extend(chosen.map(|(_, it)| it.clone()));
             ensure!(
                 !canaries.is_empty(),
@@ -98,10 +98,10 @@ impl Many<'_> {
         let have_canaries_failed = outcomes.done().count() < canaries.len();
         let mut is_template_done = true;
         if have_canaries_failed || args.canary_only {
-            self.stop(&mut outcomes);
+            self.mark_rest_not_tried(&mut outcomes);
         } else {
             is_template_done = self
-                .template_then_others(&mut outcomes, "migrating", failures_max, &migrate)
+                .run_template_first(&mut outcomes, "migrating", failures_max, &migrate)
                 .await?;
         }
 
@@ -119,17 +119,17 @@ impl Many<'_> {
                 "current": current,
                 "applied": applied,
                 "files": tally.files,
-                "others": outcomes.others_as_json(),
+                "others": outcomes.unfinished_as_json(),
             });
             writeln!(out, "{report}")?;
         } else {
             for (file, count) in &tally.files {
                 writeln!(out, "applied {file} to {}", counted(*count, "database"))?;
             }
-            write!(out, "{}", outcomes.describe_others())?;
+            write!(out, "{}", outcomes.describe_unfinished())?;
             let (all, others) = (
                 counted(outcomes.len() as u64, "database"),
-                outcomes.other_counts(),
+                outcomes.unfinished_counts(),
             );
             writeln!(out, "{all}: {current} current, {applied} applied{others}")?;
         }
@@ -154,7 +154,7 @@ impl Many<'_> {
     ) -> anyhow::Result<()> {
         // On a retry, use an import: the earlier request may have timed out because the migration is slow.
         let was_tried = tally.borrow().behind.contains(&database.uuid);
-        'plans: for _ in 0..PLANS_MAX {
+        'plans: for _ in 0..PLAN_ATTEMPTS_MAX {
             let Inspection {
                 mut ledger,
                 planned,
@@ -184,6 +184,6 @@ impl Many<'_> {
             }
             return Ok(());
         }
-        Err(keeps_changing(&self.table))
+        Err(contention_error(&self.table))
     }
 }

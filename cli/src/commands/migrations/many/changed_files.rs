@@ -1,6 +1,6 @@
-//! Before a rollout writes anything, it looks for databases that have applied a different version of a file.
+//! Before migrating many databases, checks whether any of them has applied a different version of a migration file.
 //!
-//! A check per database is not enough: one that is behind has no checksum of the version that the canaries ran.
+//! The check spans all databases. Otherwise a file edited in mid-rollout would run unnoticed on those that have not applied it yet.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -10,15 +10,15 @@ use anyhow::{bail, ensure};
 use tidemark_client::MatchedDatabase;
 use tidemark_protocol::DatabaseId;
 
-use super::{Many, PreparedPlan};
+use super::{BulkMigrator, PreparedPlan};
 use crate::commands::matching::{Outcome, Outcomes};
 use crate::commands::migrations::plan::Plan;
 use crate::commands::migrations::{Checks, changed_files};
 use crate::output::{counted, first_few};
 use crate::terminal::note;
 
-impl Many<'_> {
-    /// Fails if a file has changed and any database is behind. Returns the databases in which there is nothing to do.
+impl BulkMigrator<'_> {
+    /// Fails if an applied file was edited and any database has pending migrations. Returns the up-to-date databases.
     pub(super) async fn refuse_changed_files(
         &self,
         checks: &Checks,
@@ -112,7 +112,7 @@ impl Many<'_> {
 fn warn_of_line_ends(plans: &[(&String, &Plan)], pending: &HashSet<&str>) {
     let mut differing = BTreeMap::<&str, Vec<_>>::new();
     for &(name, plan) in plans {
-        for file in &plan.other_line_ends {
+        for file in &plan.line_end_changes {
             if pending.contains(file.path.as_str()) {
                 differing.entry(&file.path).or_default().push(name);
             }

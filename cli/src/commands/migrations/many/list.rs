@@ -10,12 +10,12 @@ use anyhow::ensure;
 use serde_json::json;
 use tidemark_client::MatchedDatabase;
 
-use super::{Many, Schema};
+use super::{BulkMigrator, Schema};
 use crate::commands::matching::Outcomes;
 use crate::output::{counted, first_few};
 use crate::terminal;
 
-/// What the databases of a group have in common.
+/// A database's migration status and schema. Databases with equal values are listed as one group.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct State {
     recorded: BTreeSet<String>,
@@ -28,7 +28,7 @@ pub(super) struct State {
 }
 
 impl State {
-    fn word(&self) -> &'static str {
+    fn label(&self) -> &'static str {
         match (&self.pending[..], &self.changed[..]) {
             ([], []) => "current",
             ([], _) => "changed",
@@ -63,9 +63,9 @@ pub(super) fn groups(outcomes: &Outcomes<(Rc<State>, u64)>) -> Vec<Group<'_>> {
     groups
 }
 
-impl Many<'_> {
+impl BulkMigrator<'_> {
     /// Reads the state and the size of each database. Equal states share one `Rc`.
-    pub(super) async fn survey(&self) -> Outcomes<(Rc<State>, u64)> {
+    pub(super) async fn read_states(&self) -> Outcomes<(Rc<State>, u64)> {
         let states = RefCell::new(HashSet::<Rc<State>>::new());
         let read = async |database: &MatchedDatabase| {
             let seen = self.inspect(database, true).await?;
@@ -88,7 +88,7 @@ impl Many<'_> {
     }
 
     pub(in super::super) async fn list(&self) -> anyhow::Result<()> {
-        let outcomes = self.survey().await;
+        let outcomes = self.read_states().await;
         let groups = groups(&outcomes);
         let (mut out, mut shown) = (terminal::stdout(), Vec::new());
         for Group { state, databases } in &groups {
@@ -107,7 +107,7 @@ impl Many<'_> {
                 }));
                 continue;
             }
-            let word = state.word();
+            let word = state.label();
             writeln!(
                 out,
                 "{word}, {}: {}",
@@ -130,18 +130,21 @@ impl Many<'_> {
             }
         }
         let [current, behind, changed] = ["current", "behind", "changed"].map(|word| {
-            let groups = groups.iter().filter(|it| it.state.word() == word);
+            let groups = groups.iter().filter(|it| it.state.label() == word);
             groups.map(|it| it.databases.len()).sum::<usize>()
         });
         if self.args.json {
-            let (pattern, others) = (self.matching.pattern.to_string(), outcomes.others_as_json());
+            let (pattern, others) = (
+                self.matching.pattern.to_string(),
+                outcomes.unfinished_as_json(),
+            );
             writeln!(
                 out,
                 "{}",
                 json!({ "pattern": pattern, "groups": shown, "others": others })
             )?;
         } else {
-            write!(out, "{}", outcomes.describe_others())?;
+            write!(out, "{}", outcomes.describe_unfinished())?;
             let all = counted(outcomes.len() as u64, "database");
             let changed = match changed {
                 0 => String::new(),
@@ -150,7 +153,7 @@ impl Many<'_> {
             writeln!(
                 out,
                 "{all}: {current} current, {behind} behind{changed}{}",
-                outcomes.other_counts()
+                outcomes.unfinished_counts()
             )?;
         }
         let unread = outcomes.count_left();

@@ -8,25 +8,25 @@ use serde_json::json;
 use tidemark_client::MatchedDatabase;
 
 use super::list::{Group, groups};
-use super::{Inspection, Many};
+use super::{BulkMigrator, Inspection};
 use crate::commands::migrations::Checks;
 use crate::commands::migrations::trial::{self, Interrupted};
 use crate::output::counted;
 use crate::terminal;
 
-/// How many of the largest databases are tried. Also the limit on further groups whose largest database is tried.
+/// The trial covers this many of the largest databases, plus up to this many with other schemas or migrations.
 const SAMPLE_SIZE: usize = 5;
 
-impl Many<'_> {
+impl BulkMigrator<'_> {
     pub(in super::super) async fn try_on_branches(&self, checks: &Checks) -> anyhow::Result<()> {
         self.refuse_changed_files(checks, usize::MAX).await?;
-        let outcomes = self.survey().await;
+        let outcomes = self.read_states().await;
         let mut groups = groups(&outcomes);
         groups.retain(|it| !it.state.pending.is_empty());
         let behind: usize = groups.iter().map(|it| it.databases.len()).sum();
-        let _once = terminal::each_note_once();
+        let _once = terminal::deduplicate_notes();
         let (mut out, mut reports, mut failed) = (terminal::stdout(), Vec::new(), Vec::new());
-        let chosen = choose(&groups);
+        let chosen = choose_sample(&groups);
         for database in &chosen {
             let name = &database.name;
             let tried = async {
@@ -37,7 +37,7 @@ impl Many<'_> {
                 // With this prefix the branch is unlikely to match the pattern, so other commands leave it alone.
                 let stem = format!("try-{}", trial::stem(name));
                 let changes =
-                    trial::on_branch(&stem, migrations, recorded, &ledger, &self.args.target)
+                    trial::try_on_branch(&stem, migrations, recorded, &ledger, &self.args.target)
                         .await?;
                 anyhow::Ok((
                     Vec::from_iter(migrations.iter().map(|it| it.name.clone())),
@@ -72,11 +72,14 @@ impl Many<'_> {
             }
         }
         if self.args.json {
-            let (pattern, others) = (self.matching.pattern.to_string(), outcomes.others_as_json());
+            let (pattern, others) = (
+                self.matching.pattern.to_string(),
+                outcomes.unfinished_as_json(),
+            );
             let report = json!({ "pattern": pattern, "behind": behind, "trials": reports, "others": others });
             writeln!(out, "{report}")?;
         } else {
-            write!(out, "{}", outcomes.describe_others())?;
+            write!(out, "{}", outcomes.describe_unfinished())?;
             let all = counted(outcomes.len() as u64, "database");
             writeln!(
                 out,
@@ -100,7 +103,7 @@ impl Many<'_> {
 }
 
 /// Returns the largest databases, and then the largest of each group that has none of those.
-fn choose<'o>(groups: &[Group<'o>]) -> Vec<&'o MatchedDatabase> {
+fn choose_sample<'o>(groups: &[Group<'o>]) -> Vec<&'o MatchedDatabase> {
     let numbered = groups.iter().enumerate();
     let all = numbered.flat_map(|(group, it)| {
         it.databases

@@ -6,20 +6,20 @@ use anyhow::ensure;
 use serde_json::json;
 use tidemark_client::MatchedDatabase;
 
-use super::{Many, TEMPLATE_FAILED};
+use super::{BulkMigrator, TEMPLATE_FAILED};
 use crate::commands::matching::Outcomes;
 use crate::commands::migrations::undo::{recorded_name, require_file, undo};
 use crate::output::counted;
 use crate::terminal;
 
-impl Many<'_> {
+impl BulkMigrator<'_> {
     pub(in super::super) async fn undo(&self, file: &str) -> anyhow::Result<()> {
         let name = recorded_name(&self.folder, file);
         let work = async |database: &MatchedDatabase| undo(&self.ledger_of(database), name).await;
         let mut outcomes = Outcomes(Vec::new());
         // No limit on failures: a database that was written to since the migration must not stop the others.
         let is_template_done = self
-            .template_then_others(&mut outcomes, "undoing", usize::MAX, &work)
+            .run_template_first(&mut outcomes, "undoing", usize::MAX, &work)
             .await?;
 
         let undone = outcomes.done().filter(|(_, is_undone)| **is_undone).count();
@@ -34,14 +34,14 @@ impl Many<'_> {
                 "databases": outcomes.len(),
                 "undone": undone,
                 "not_applied": not_applied,
-                "others": outcomes.others_as_json(),
+                "others": outcomes.unfinished_as_json(),
             });
             writeln!(out, "{report}")?;
         } else {
-            write!(out, "{}", outcomes.describe_others())?;
+            write!(out, "{}", outcomes.describe_unfinished())?;
             let (all, others) = (
                 counted(outcomes.len() as u64, "database"),
-                outcomes.other_counts(),
+                outcomes.unfinished_counts(),
             );
             writeln!(
                 out,

@@ -90,7 +90,12 @@ fn check(truth: &[Stay], known: &[Stay], recovered: &BTreeSet<CellId>) {
         cell: last.cell,
         moves: last.moves,
     };
-    let decision = decide(known.to_vec(), Some(&row), recovered, &vanished(known));
+    let decision = decide(
+        known.to_vec(),
+        Some(&row),
+        recovered,
+        &lost_move_targets(known),
+    );
     let story = || format!("{recovered:?}\n{known:?}\n{decision:?}");
     let after = apply(known.to_vec(), &decision.actions);
     let found = owners(&after, recovered);
@@ -122,7 +127,7 @@ fn check(truth: &[Stay], known: &[Stay], recovered: &BTreeSet<CellId>) {
             half.clone(),
             Some(&row).filter(|_| !decision.unregisters),
             recovered,
-            &vanished(&half),
+            &lost_move_targets(&half),
         );
         assert_eq!(
             owners(&apply(half, &again.actions), recovered),

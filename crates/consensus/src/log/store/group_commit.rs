@@ -5,9 +5,8 @@
 //! 3. It then polls the [`eager`] tasks that this woke, such as openraft's core and the state machine. That saves a lone write
 //!    several thread switches.
 //!
-//! The next flush waits for step 3, so that step must be short. It is: the thread only polls async tasks, which return
-//! when they have to wait, even for a flush. It holds no lock of the log meanwhile. It polls few tasks, within tokio's
-//! budget for one poll, and jobs that block go to the SQL threads.
+//! Step 3 delays the next flush only briefly: the tasks never block, and Tokio's cooperative budget limits their work. The thread
+//! holds no lock of the log meanwhile.
 //!
 //! A simulated disk replaces the thread. `docs/internals/decisions/0004-log-flush.md` has the reasons.
 
@@ -28,11 +27,11 @@ use crate::log::{Changes, Files};
 use crate::sabotage;
 use crate::types::Cell;
 
-/// A flush of several entries that takes at least this long is followed by a pause. Its writers are about to write
-/// again, and would otherwise miss the next flush and wait for two.
-const LINGER_FROM: Duration = Duration::from_micros(400);
+/// After a flush of several entries that took at least this long, the next flush is briefly delayed. The clients that were just
+/// acknowledged will probably write again, and can then join that flush instead of waiting for the one after.
+const LINGER_THRESHOLD: Duration = Duration::from_micros(400);
 /// The pause between flushes is the duration of the previous flush divided by this.
-const LINGER_SHARE: u32 = 8;
+const LINGER_DIVISOR: u32 = 8;
 /// The longest pause between flushes.
 const LINGER_MAX: Duration = Duration::from_micros(250);
 
@@ -70,7 +69,7 @@ impl Shared {
         let (shared, runtime) = (Arc::clone(self), Handle::try_current().ok());
         let thread = std::thread::Builder::new().name("log".to_owned());
         thread
-            .spawn(move || shared.work(runtime.as_ref()))
+            .spawn(move || shared.flush_loop(runtime.as_ref()))
             .map(drop)
     }
 
@@ -118,11 +117,11 @@ impl Shared {
     }
 
     /// The loop of the log's thread. It ends when the log is closed.
-    fn work(self: &Arc<Self>, runtime: Option<&Handle>) {
+    fn flush_loop(self: &Arc<Self>, runtime: Option<&Handle>) {
         while self.wait_until_due() {
             let flushed = self.flush(&mut self.files.lock());
             match runtime {
-                // `block_on` gives the woken tasks tokio's budget of one poll. A task that uses it up moves to the runtime.
+                // `block_on` applies Tokio's cooperative budget to the woken tasks. A task that exhausts it moves to a Tokio worker.
                 Some(runtime) => runtime.block_on(async { eager::scope(|| self.notify(flushed)) }),
                 None => self.notify(flushed),
             }
@@ -168,7 +167,7 @@ impl Shared {
                 state.log.note_synced(written.end);
                 self.count_unflushed(&state);
                 let bytes = written.end - written.start;
-                self.flushes.done(waiting.entries, bytes, took);
+                self.flushes.record_flush(waiting.entries, bytes, took);
                 Ok(())
             }
         };
@@ -225,7 +224,8 @@ impl FlushState {
 impl Waiters {
     /// Returns how long to delay the next flush, so that these writers can join it. A lone writer causes no delay.
     fn pause_after(&self, took: Duration) -> Option<Duration> {
-        (self.entries > 1 && took >= LINGER_FROM).then(|| (took / LINGER_SHARE).min(LINGER_MAX))
+        (self.entries > 1 && took >= LINGER_THRESHOLD)
+            .then(|| (took / LINGER_DIVISOR).min(LINGER_MAX))
     }
 
     fn complete(self, result: &io::Result<()>) {

@@ -1,7 +1,7 @@
-//! `last_insert_rowid()`, `changes()` and `total_changes()` of the client whose statements run.
+//! Per-client values for `last_insert_rowid()`, `changes()` and `total_changes()`, as clients share one connection.
 //!
-//! SQLite lets us set the first. We override the other two with functions that return the client's value until SQLite has counted a
-//! row for that client.
+//! SQLite has a setter only for the rowid. The other two SQL functions are overridden: they return the client's saved value until one
+//! of that client's statements changes a row.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -20,7 +20,7 @@ pub(super) struct Offsets {
     before: Cell<(i64, i64)>,
     /// The client's `total_changes()` minus SQLite's.
     total: Cell<i64>,
-    /// A trigger calls `changes()`. That usually refers to the trigger's previous statement, which may have changed no row.
+    /// The statement has a trigger that calls `changes()`, which there usually means the trigger's previous statement.
     is_in_trigger: Cell<bool>,
 }
 
@@ -71,7 +71,7 @@ impl Connection {
     }
 
     /// Runs a statement and updates the client's counters. `changes_rows` is true for INSERT, UPDATE and DELETE.
-    pub(crate) fn counting<R>(
+    pub(crate) fn with_counters<R>(
         &self,
         changes_rows: bool,
         trigger_asks: bool,

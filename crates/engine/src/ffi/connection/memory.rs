@@ -12,13 +12,13 @@ use crate::ffi::double_quotes::x_log;
 
 /// Bytes of padding after each allocation, hidden from SQLite. When FTS5 merges row ids for a prefix it writes up to 8 bytes past its
 /// buffer, if some of them are negative (CVE-2026-119373; fixed in SQLite 3.54.0).
-const SPARE: c_int = 16;
+const PADDING_BYTES: c_int = 16;
 
-/// Bytes at the end of each allocation that are cleared. libSQL does not fill the padding at the end of vectors of 8 bits and
-/// of 1 bit, so a client would read there what another database left behind.
-const CLEARED: usize = 32;
+/// Bytes to zero at the end of each allocation. libSQL leaves the padding of 8-bit and 1-bit vectors uninitialised, so a client could
+/// otherwise read freed data of another database.
+const ZEROED_TAIL_BYTES: usize = 32;
 
-/// A connection keeps this much for small allocations. It is enough for a short statement that is compiled already.
+/// The size of SQLite's per-connection lookaside allocator. It is enough to run a short prepared statement.
 const LOOKASIDE_SLOT_BYTES: c_int = 1200;
 const LOOKASIDE_SLOTS: c_int = 5;
 
@@ -94,7 +94,7 @@ pub fn caches_share_a_lock() -> bool {
 }
 
 unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
-    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(SPARE)) else {
+    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(PADDING_BYTES)) else {
         return ptr::null_mut();
     };
     if !memory_limit::take(bytes) {
@@ -104,7 +104,7 @@ unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
     let memory = unsafe { (own.malloc)(whole) };
     if !memory.is_null() {
         let end = usize::try_from(bytes).unwrap_or(0);
-        let start = end.saturating_sub(CLEARED);
+        let start = end.saturating_sub(ZEROED_TAIL_BYTES);
         // SAFETY: the allocation has more than `end` bytes.
         unsafe { memory.cast::<u8>().add(start).write_bytes(0, end - start) };
     }
@@ -112,7 +112,7 @@ unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {
 }
 
 unsafe extern "C" fn x_realloc(memory: *mut c_void, bytes: c_int) -> *mut c_void {
-    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(SPARE)) else {
+    let (Some(own), Some(whole)) = (ORIGINAL.get(), bytes.checked_add(PADDING_BYTES)) else {
         return ptr::null_mut();
     };
     // SAFETY: forwards SQLite's call to its default allocator.
@@ -140,7 +140,7 @@ unsafe extern "C" fn x_free(memory: *mut c_void) {
 unsafe extern "C" fn x_size(memory: *mut c_void) -> c_int {
     match ORIGINAL.get() {
         // SAFETY: forwards SQLite's call to its default allocator.
-        Some(own) if !memory.is_null() => unsafe { (own.size)(memory) - SPARE },
+        Some(own) if !memory.is_null() => unsafe { (own.size)(memory) - PADDING_BYTES },
         _ => 0,
     }
 }

@@ -1,11 +1,10 @@
-//! Reserves the memory of running statements and of their answers from the node's budget.
+//! Limits the memory of running statements and their results, by charging it to the node's memory budget.
 //!
-//! A value may have 64 MiB, and one statement may hold hundreds of them: `max(randomblob(…), randomblob(…), …)`. Without a limit,
-//! that would kill the process, and with it every database of the node.
+//! One statement can hold hundreds of 64 MiB values, as in `max(randomblob(…), randomblob(…), …)`. Without a limit, the whole node
+//! would run out of memory.
 //!
-//! Each thread counts for the statement that it runs, and draws on the shared budget half a mebibyte at a time. So small
-//! statements never contend for it. Compiling a statement and reading a schema count too. Other allocations are neither counted nor
-//! refused: those for opening files, commits and applies.
+//! Each thread counts SQLite's allocations while it compiles or runs a statement, or loads a schema. It charges the budget in chunks
+//! of 512 KiB, to avoid contention. Allocations for opening files, committing and applying transactions are not limited.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -78,7 +77,7 @@ impl Connection {
         })
     }
 
-    /// Lets the sink reserve the memory of its answer so far.
+    /// Lets `sink` charge the results that it has buffered so far to the memory budget.
     pub(crate) fn reserve_answer(&self, sink: &mut impl ResultSink) -> Result<(), AnswerLimit> {
         sink.reserve(&|bytes| self.answer_memory(bytes))
     }
@@ -169,8 +168,8 @@ pub(super) fn is_counting() -> bool {
     ACCOUNT.with(|account| account.is_counting.get())
 }
 
-/// Whether the statements on this thread have left much allocated since this last returned true.
-pub(crate) fn has_much_left_over() -> bool {
+/// Whether this thread's finished statements left over `RESERVE_STEP` bytes allocated. If so, resets that count.
+pub(crate) fn take_memory_growth() -> bool {
     ACCOUNT.with(|account| account.left_over.get() > RESERVE_STEP && account.left_over.take() > 0)
 }
 

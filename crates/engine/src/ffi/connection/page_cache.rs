@@ -1,8 +1,7 @@
-//! Reserves the memory that a connection keeps between its transactions from the node's budget.
+//! Charges the memory of idle connections, mainly their page caches, to the node's memory budget.
 //!
-//! Each cache is small, but a node may have thousands. While a statement runs, what its cache gains counts as the statement's
-//! memory. Afterwards the connection keeps it only if the pool has room. Otherwise the next transaction reads its pages again,
-//! usually from the kernel's cache.
+//! Each cache is small, but a node may have thousands. While a statement runs, cache growth is charged to the statement. When the
+//! transaction ends, the cache is kept if the budget has room for it, and emptied otherwise.
 
 use std::ffi::c_int;
 
@@ -12,7 +11,7 @@ use super::Connection;
 
 /// The memory of a connection with a small schema and a few statements, and of the index of its WAL.
 const CONNECTION_BYTES: usize = 64 << 10;
-/// A schema up to this size never makes its connection close.
+/// A connection whose parsed schema is at most this large is never closed to free schema memory.
 const SMALL_SCHEMA_BYTES_MAX: usize = 16 << 10;
 /// The number of connections that an active database needs, however large its schema is.
 const NEEDED_CONNECTIONS: usize = 3;
@@ -31,7 +30,7 @@ impl Connection {
             && (memory.amount() > 0 || memory.try_grow(CONNECTION_BYTES))
     }
 
-    /// Reserves the page cache's memory, or else empties the cache. Call when a transaction ends or waits for its client.
+    /// Charges the page cache to the budget, or empties it if there is no room. Call when a transaction ends or goes idle.
     pub(crate) fn reserve_or_empty_cache(&self) {
         if self.context.has_compiled.get() {
             self.measure_schema();

@@ -1,9 +1,9 @@
-//! Counts the parsed schema of a connection in the node's budget.
+//! Charges each connection's parsed schema to the node's memory budget.
 //!
-//! Each connection has its own, and thousands of tables take tens of megabytes. While it is read, it counts as a statement's memory,
-//! and may be refused. Afterwards the sum of all schemas decides how many connections stay open.
+//! A schema with thousands of tables takes tens of megabytes per connection. Loading it is charged to the running statement, and can
+//! fail for lack of memory. If all loaded schemas together exceed their limit, fewer idle connections are kept open.
 //!
-//! Measuring walks the whole schema, so it is done only after a statement was compiled, and not too often.
+//! Measuring walks the whole schema, so it is rate-limited, and done only after a statement was compiled.
 
 use std::time::Instant;
 
@@ -40,7 +40,7 @@ impl Connection {
         }
     }
 
-    /// Returns the bytes of the schema.
+    /// Measures the memory of the parsed schema, charges it to the budget, and returns it in bytes.
     #[cold]
     pub(crate) fn measure_schema_now(&self) -> usize {
         let Some(charge) = &self.charge else {

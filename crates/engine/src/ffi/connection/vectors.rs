@@ -12,7 +12,7 @@ use libsql_ffi as c;
 use super::{Code, Connection, Context};
 use crate::sql::before_node_is_deleted;
 
-/// The column `data` of one row, open to read and write.
+/// A read-write blob handle on one node of a vector index: the `data` column of a row of its shadow table.
 #[derive(Debug)]
 pub(crate) struct Block<'c> {
     raw: *mut c::sqlite3_blob,
@@ -38,9 +38,9 @@ impl Connection {
         }))
     }
 
-    /// Stops the tracing that [`Context::watch_nested`] started. Returns the trace callback's error, if any.
-    pub(crate) fn unwatch_nested(&self) -> Result<(), Code> {
-        let Some(outcome) = self.context.watched.take() else {
+    /// Stops the tracing that [`Context::trace_nested`] started. Returns the trace callback's error, if any.
+    pub(crate) fn stop_tracing_nested(&self) -> Result<(), Code> {
+        let Some(outcome) = self.context.trace_result.take() else {
             return Ok(());
         };
         // SAFETY: the connection is open.
@@ -51,11 +51,11 @@ impl Connection {
 
 impl Context {
     /// Traces nested statements in order to call [`before_node_is_deleted`], until the client's statement ends.
-    pub(super) fn watch_nested(&self) {
-        if self.watched.get().is_some() {
+    pub(super) fn trace_nested(&self) {
+        if self.trace_result.get().is_some() {
             return;
         }
-        self.watched.set(Some(Ok(())));
+        self.trace_result.set(Some(Ok(())));
         let context = ptr::from_ref(self).cast_mut().cast();
         let events = c::SQLITE_TRACE_STMT.cast_unsigned();
         // SAFETY: the connection is open, since its authorizer calls this. The call sets three of its fields and does
@@ -115,7 +115,7 @@ unsafe extern "C" fn x_trace(
         return 0;
     };
     let statement = statement.cast::<c::sqlite3_stmt>();
-    // SAFETY: `watch_nested` passed the context, which is in an `Arc`, and SQLite passes a statement that is about to run. The
+    // SAFETY: `trace_nested` passed the context, which is in an `Arc`, and SQLite passes a statement that is about to run. The
     // handle that is made of them is only borrowed and never dropped, so it closes nothing and counts no reference.
     let connection = ManuallyDrop::new(unsafe {
         Connection {
@@ -131,7 +131,7 @@ unsafe extern "C" fn x_trace(
         before_node_is_deleted(&connection, table, rowid)
     }));
     if let Err(code) = outcome.unwrap_or(Err(Code(Code::INTERNAL))) {
-        connection.context.watched.set(Some(Err(code)));
+        connection.context.trace_result.set(Some(Err(code)));
     }
     0
 }

@@ -129,11 +129,11 @@ unsafe fn with(
     to_result_code(|| work(unsafe { &mut *file.cast() }))
 }
 
-fn count(number: c_int) -> Result<usize, c_int> {
+fn to_usize(number: c_int) -> Result<usize, c_int> {
     usize::try_from(number).map_err(|_| c::SQLITE_MISUSE)
 }
 
-fn is(error: &io::Error, any_of: &[Errno]) -> bool {
+fn is_errno(error: &io::Error, any_of: &[Errno]) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| any_of.contains(&errno))
 }
 
@@ -155,14 +155,14 @@ unsafe extern "C" fn x_read(
     // SAFETY: see `with`. SQLite lends `length` bytes, which are only written.
     unsafe {
         with(file, |it| {
-            let into = slice::from_raw_parts_mut(into.cast::<u8>(), count(length)?);
+            let into = slice::from_raw_parts_mut(into.cast::<u8>(), to_usize(length)?);
             match it.on_disk(|file| file.fill_at(into, offset.cast_unsigned())) {
                 Ok(read) if read == into.len() => Ok(()),
                 Ok(read) => {
                     into[read..].fill(0);
                     Err(c::SQLITE_IOERR_SHORT_READ)
                 }
-                Err(error) if is(&error, &[Errno::IO, Errno::NXIO, Errno::RANGE]) => {
+                Err(error) if is_errno(&error, &[Errno::IO, Errno::NXIO, Errno::RANGE]) => {
                     Err(c::SQLITE_IOERR_CORRUPTFS)
                 }
                 Err(_) => Err(c::SQLITE_IOERR_READ),
@@ -180,7 +180,7 @@ unsafe extern "C" fn x_write(
     // SAFETY: see `with`. SQLite lends `length` bytes.
     unsafe {
         with(file, |it| {
-            let bytes = slice::from_raw_parts(from.cast(), count(length)?);
+            let bytes = slice::from_raw_parts(from.cast(), to_usize(length)?);
             match it.on_disk(|file| file.write_all_at(bytes, offset.cast_unsigned())) {
                 Err(error) if error.kind() == ErrorKind::StorageFull => Err(c::SQLITE_FULL),
                 written => written.map_err(|_| c::SQLITE_IOERR_WRITE),
@@ -229,7 +229,7 @@ unsafe extern "C" fn x_file_size(file: *mut c::sqlite3_file, size: *mut i64) -> 
     }
 }
 
-/// With a WAL, a connection takes the shared lock once and keeps it. So every higher level may as well be exclusive.
+/// Treats every level above SHARED as EXCLUSIVE. That is enough in WAL mode, where a connection just keeps its SHARED lock.
 unsafe extern "C" fn x_lock(file: *mut c::sqlite3_file, level: c_int) -> c_int {
     let lock = |it: &mut VfsFile| {
         let Kind::Main(file) = &it.kind else {
@@ -237,7 +237,7 @@ unsafe extern "C" fn x_lock(file: *mut c::sqlite3_file, level: c_int) -> c_int {
         };
         match file.lock() {
             Ok(()) => it.take(FILE_LOCK, level > c::SQLITE_LOCK_SHARED),
-            Err(error) if is(&error, &[Errno::AGAIN, Errno::ACCESS]) => Err(c::SQLITE_BUSY),
+            Err(error) if is_errno(&error, &[Errno::AGAIN, Errno::ACCESS]) => Err(c::SQLITE_BUSY),
             Err(_) => Err(c::SQLITE_IOERR_LOCK),
         }
     };
@@ -291,7 +291,7 @@ unsafe extern "C" fn x_shm_map(
             if !mem::replace(&mut it.is_mapped, true) {
                 index.map();
             }
-            let found = index.region(count(number)?, count(bytes)?);
+            let found = index.region(to_usize(number)?, to_usize(bytes)?);
             *region = found.cast_mut().cast();
             Ok(())
         })
@@ -305,7 +305,7 @@ unsafe extern "C" fn x_shm_lock(
     flags: c_int,
 ) -> c_int {
     let change = |it: &mut VfsFile| {
-        let locks = count(first)?..count(first + number)?;
+        let locks = to_usize(first)?..to_usize(first + number)?;
         if flags & c::SQLITE_SHM_UNLOCK != 0 {
             return it.release(locks);
         }

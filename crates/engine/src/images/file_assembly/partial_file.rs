@@ -1,8 +1,7 @@
-//! The pages of an image that have arrived so far: `main.db.part`, with each page at its place and holes between them.
+//! `main.db.part`: a sparse file with the pages received so far while a database is copied from a peer.
 //!
-//! The file has no metadata that a crash could make wrong. Opening it hashes what it really holds. A page that was torn, lost or sent
-//! for another state then differs from the peer's, and is sent again. The file is removed if a write or a sync fails, because the
-//! kernel may then show pages that the disk lacks.
+//! No progress is stored. To resume, the receiver hashes the file's pages, and the peer resends those that differ from its own,
+//! whether torn, lost or outdated. A failed write or sync deletes the file, as the kernel's cache may then differ from the disk.
 
 use std::io;
 
@@ -11,7 +10,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::PAGES_MAX;
 use crate::error::EngineError;
-use crate::ffi::STEP_BYTES;
+use crate::ffi::SYNC_CHUNK_BYTES;
 use crate::files::hash::page_hash;
 use crate::files::{self, at};
 
@@ -20,7 +19,7 @@ const NAME: &str = tidemark_host::data_directory::IMAGE_PART;
 #[derive(Debug)]
 pub(crate) struct PartialFile {
     path: DiskPath,
-    /// It is opened, or created, at its first use.
+    /// Opened or created on first use.
     file: Option<DiskFile>,
     /// The hash of each page, page 1 first. Zero stands for a hole.
     hashes: Vec<u64>,
@@ -72,7 +71,7 @@ impl PartialFile {
         self.hashes[index(page)] = page_hash(page, image);
         self.unsynced += PAGE_SIZE;
         // Sync in small steps, so that a sync of the Raft log on the same disk never waits behind much data.
-        if self.unsynced >= STEP_BYTES {
+        if self.unsynced >= SYNC_CHUNK_BYTES {
             self.unsynced = 0;
             self.with_file("sync", |file| file.sync_data())?;
         }
@@ -159,7 +158,7 @@ fn hash_pages(file: &DiskFile) -> io::Result<Vec<u64>> {
 }
 
 fn remove(path: &DiskPath) {
-    let is_large = |file: &DiskFile| file.size().is_ok_and(|size| size > STEP_BYTES as u64);
+    let is_large = |file: &DiskFile| file.size().is_ok_and(|size| size > SYNC_CHUNK_BYTES as u64);
     let large = path.open().ok().filter(is_large);
     if let Err(error) = files::remove(path) {
         tracing::warn!(%error, "an unfinished image remains");

@@ -1,16 +1,16 @@
-//! Receives a database's pages from a peer, and resumes after interrupted attempts.
+//! Receives an *image*, all pages of a database at one position, from a peer. An interrupted transfer can resume with any peer.
 //!
-//! 1. Each attempt sends the peer the hashes of the local pages: those of the [`PartialFile`], and for its holes those of the old
-//!    copy. So any peer can continue what another began.
-//! 2. The pages that differ go into the partial file. The old copy does not change, so a crash loses nothing.
-//! 3. At the end, the hashes must give the checksum of the image's position.
-//! 4. If few pages differ from an intact copy, they become one transaction, the *delta*. Otherwise the old pages fill the holes, and
-//!    the file replaces the old one. They are copied last, because a peer gives up on a receiver that stalls for minutes.
+//! 1. The receiver sends the hash of each page that it has, either in the [`PartialFile`] or else in its old copy of the database.
+//! 2. The peer sends the pages that differ. They go into the partial file, so a crash leaves the old copy untouched.
+//! 3. The receiver verifies all page hashes against the image's checksum.
+//! 4. If the old copy is intact and few pages differ, they are applied to it as one transaction, the *delta*. Otherwise the unchanged
+//!    pages are copied into the partial file, which replaces the old file. That slow copy comes last, or the peer would time out.
 //!
 //! # Cached schemas
 //!
-//! Connections outlive a delta, and keep their schema while its version in page 1 is the same. Positions do not prove that the
-//! image descends from the copy. So a delta must raise that version, or keep both it and the schema's pages.
+//! Connections stay open across a delta, and reload their schema only if the schema version in page 1 changes. A diverged copy could
+//! have a different schema with the same version. So a delta is used only if the version increases, or if both the version and the
+//! schema's pages are unchanged.
 
 use std::sync::Arc;
 
@@ -138,8 +138,8 @@ impl ImageReceiver {
         Ok(())
     }
 
-    /// Copies the old pages that the image needs into its file, and releases them.
-    fn keep_old(&mut self) -> Result<(), AssemblyError> {
+    /// Copies the unchanged pages from the old copy into the partial file, and releases the old copy.
+    fn copy_unchanged_pages(&mut self) -> Result<(), AssemblyError> {
         let (_, page_count) = self.target()?;
         let mut old = std::mem::take(&mut self.old);
         let mut image = [0; PAGE_SIZE];
@@ -152,7 +152,7 @@ impl ImageReceiver {
         Ok(())
     }
 
-    /// Verifies the image after its end. Without `substitute`, the result is always a file.
+    /// Verifies the image once all pages have arrived. Unless `in_place` is set, the result is always a new file.
     pub fn finish(mut self, in_place: bool) -> Result<ReceivedImage, AssemblyError> {
         let (target, page_count) = self.target()?;
         let hashes = self.verified_hashes()?;
@@ -161,7 +161,7 @@ impl ImageReceiver {
             self.partial.clear();
             delta
         } else {
-            self.keep_old()?;
+            self.copy_unchanged_pages()?;
             let path = self.partial.seal(page_count)?;
             Image::File(Prepared::received(
                 &self.directory,
@@ -247,10 +247,10 @@ impl ImageReceiver {
             proposed_at_ms: 0,
             pages_after,
         };
-        Ok(Some(Image::Delta(self.record(header, &pages)?)))
+        Ok(Some(Image::Delta(self.build_transaction(header, &pages)?)))
     }
 
-    fn record(
+    fn build_transaction(
         &mut self,
         header: TransactionHeader,
         pages: &[PageNo],

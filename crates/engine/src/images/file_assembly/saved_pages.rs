@@ -1,4 +1,4 @@
-//! Pages that a sender has copied out of a snapshot, so that the snapshot need not wait for the receiver.
+//! Buffers pages on disk while a database is sent to a peer, so that a slow peer does not keep the snapshot open.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::files::close_in_background;
 
 /// Free space is checked every this many pages.
 const SPACE_CHECK_PAGES: u64 = 4096;
-/// Bytes that are left free on the disk, for the log and the databases.
+/// Bytes that are left free on the disk, for the Raft log and the databases.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 const OPEN: &str = "open until it is dropped";

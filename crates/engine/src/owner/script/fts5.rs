@@ -42,7 +42,7 @@ const VERSION_2: [u8; 4] = [0xff, 0, 0, 1];
 
 /// Parses a structure record. Returns `None` if it is invalid, or if a segment claims more pages than `blocks`, the index's total
 /// block count.
-pub(super) fn structure(record: &[u8], blocks: u64) -> Option<Vec<Pages>> {
+pub(super) fn parse_structure(record: &[u8], blocks: u64) -> Option<Vec<Pages>> {
     let after_cookie = record.get(4..)?;
     let is_version_2 = after_cookie.starts_with(&VERSION_2);
     let mut input = Input(after_cookie.get(if is_version_2 { 4 } else { 0 }..)?);
@@ -132,7 +132,7 @@ impl Segment {
         let begins = |index: usize| terms.get(index).copied().unwrap_or(footer);
 
         let mut body = Input(page.get(4..begins(0))?);
-        self.positions(&mut body)?;
+        self.validate_positions(&mut body)?;
         let row = if body.0.is_empty() {
             0
         } else {
@@ -141,7 +141,7 @@ impl Segment {
         if row != first_row || (self.lacks_row && row == 0 && !terms.is_empty()) {
             return None;
         }
-        self.rows(&mut body, terms.is_empty())?;
+        self.validate_rows(&mut body, terms.is_empty())?;
         for index in 0..terms.len() {
             if !self.is_complete() {
                 return None;
@@ -155,13 +155,13 @@ impl Segment {
             body.skip(more)?;
             self.term = common + more;
             self.lacks_row = true;
-            self.rows(&mut body, index + 1 == terms.len())?;
+            self.validate_rows(&mut body, index + 1 == terms.len())?;
         }
         Some(())
     }
 
     /// Validates a term's rows up to the end of `body`. With `is_open`, they may continue on the next page.
-    fn rows(&mut self, body: &mut Input<'_>, is_open: bool) -> Option<()> {
+    fn validate_rows(&mut self, body: &mut Input<'_>, is_open: bool) -> Option<()> {
         while !body.0.is_empty() {
             let _id = body.varint()?;
             self.lacks_row = false;
@@ -176,13 +176,13 @@ impl Segment {
             }
             self.left = body.varint()? >> 1;
             (self.column, self.is_column_next) = (0, false);
-            self.positions(body)?;
+            self.validate_positions(body)?;
         }
         (is_open || self.is_complete()).then_some(())
     }
 
     /// Validates a row's position list, until the list or `body` ends.
-    fn positions(&mut self, body: &mut Input<'_>) -> Option<()> {
+    fn validate_positions(&mut self, body: &mut Input<'_>) -> Option<()> {
         while self.left > 0 && !body.0.is_empty() {
             let before = body.0.len();
             let number = body.varint()?;

@@ -2,7 +2,7 @@
 //!
 //! FTS5 and R*Tree trust their shadow tables, and SQLite trusts the schema. So each shadow table is compared with what
 //! `CREATE VIRTUAL TABLE` creates, and [`fts5`] validates the index before FTS5 reads it. Finally SQLite reloads the schema and
-//! checks each table. Any finding fails the file.
+//! checks each table. Any problem fails the whole import.
 
 use std::borrow::Cow;
 use std::ffi::CString;
@@ -70,13 +70,13 @@ struct VtabImporter<'c>(&'c Connection);
 impl VtabImporter<'_> {
     /// Checks that the virtual table is allowed, and that its shadow tables exist and are valid.
     fn check(&self, table: &VirtualTable) -> Result<(), Failure> {
-        let sql = terminated(&table.sql)?;
+        let sql = to_c_string(&table.sql)?;
         if let Some(reason) = modules::unsupported(&table.sql) {
             return Err(Failure::Invalid(reason));
         }
         // Compile the statement, without running it, so that the authorizer checks it like a client's.
         let compiled = self.0.prepare(&sql, false);
-        let (_, used) = compiled.map_err(|code| self.failed(code))?;
+        let (_, used) = compiled.map_err(|code| self.classify_error(code))?;
         let module = module(&table.sql, &table.name).filter(|_| used == table.sql.len());
         let Some(module) = module else {
             let text = format!("\"{}\" does not make it", table.sql);
@@ -109,25 +109,25 @@ impl VtabImporter<'_> {
             return Err(Failure::Invalid(message));
         }
         if module.eq_ignore_ascii_case("fts5") {
-            self.read_index(&table.name, detail(&table.sql), made.columns)?;
+            self.validate_index(&table.name, detail(&table.sql), made.columns)?;
         }
         Ok(())
     }
 
     /// Validates the blocks of an FTS5 index.
-    fn read_index(&self, name: &str, detail: Detail, columns: u64) -> Result<(), Failure> {
+    fn validate_index(&self, name: &str, detail: Detail, columns: u64) -> Result<(), Failure> {
         let blocks = quoted(&format!("{name}_data"));
         let damaged = |what: &str| Failure::Invalid(format!("{what} in {blocks} is damaged"));
         let mut count = self.prepare(&format!("SELECT count(*) FROM {blocks}"))?;
-        count.step().map_err(|code| self.failed(code))?;
+        count.step().map_err(|code| self.classify_error(code))?;
         let count = count.integer(0).unsigned_abs();
 
         let range =
             format!("SELECT id, block FROM {blocks} WHERE id BETWEEN ?1 AND ?2 ORDER BY id");
         let mut range = self.prepare(&range)?;
         let mut structure = None;
-        self.blocks(&mut range, STRUCTURE, STRUCTURE, |_, block| {
-            structure = fts5::structure(block, count);
+        self.for_each_block(&mut range, STRUCTURE, STRUCTURE, |_, block| {
+            structure = fts5::parse_structure(block, count);
             structure.is_some()
         })?;
         let segments = structure.ok_or_else(|| damaged("the structure record"))?;
@@ -135,11 +135,12 @@ impl VtabImporter<'_> {
             let id = |page: u64| (pages.segment << SEGMENT_SHIFT | page).cast_signed();
             let mut segment = Segment::new(detail, columns);
             let mut next = pages.first.max(1);
-            let all = self.blocks(&mut range, id(next), id(pages.last), |found, block| {
-                let is_good = found == id(next) && segment.read(block).is_some();
-                next += 1;
-                is_good
-            })?;
+            let all =
+                self.for_each_block(&mut range, id(next), id(pages.last), |found, block| {
+                    let is_good = found == id(next) && segment.read(block).is_some();
+                    next += 1;
+                    is_good
+                })?;
             if !all || next <= pages.last || !segment.is_complete() {
                 return Err(damaged(&format!("segment {}", pages.segment)));
             }
@@ -148,7 +149,7 @@ impl VtabImporter<'_> {
     }
 
     /// Calls `read` on each block in the range until it returns false. Returns whether all blocks were accepted.
-    fn blocks(
+    fn for_each_block(
         &self,
         range: &mut Prepared,
         first: i64,
@@ -156,8 +157,10 @@ impl VtabImporter<'_> {
         mut read: impl FnMut(i64, &[u8]) -> bool,
     ) -> Result<bool, Failure> {
         let bounds = [Value::Integer(first), Value::Integer(last)];
-        let mut bound = range.bind(&bounds).map_err(|code| self.failed(code))?;
-        while bound.step().map_err(|code| self.failed(code))? == Step::Row {
+        let mut bound = range
+            .bind(&bounds)
+            .map_err(|code| self.classify_error(code))?;
+        while bound.step().map_err(|code| self.classify_error(code))? == Step::Row {
             let id = bound.integer(0);
             let ValueRef::Blob(block) = bound.column(1) else {
                 return Ok(false);
@@ -175,8 +178,13 @@ impl VtabImporter<'_> {
                    VALUES('table', ?1, ?1, 0, ?2)";
         let values = [&table.name, &table.sql].map(|text| Value::Text(text.clone()));
         let mut row = self.prepare(row)?;
-        let mut bound = row.bind(&values).map_err(|code| self.failed(code))?;
-        bound.step().map(drop).map_err(|code| self.failed(code))
+        let mut bound = row
+            .bind(&values)
+            .map_err(|code| self.classify_error(code))?;
+        bound
+            .step()
+            .map(drop)
+            .map_err(|code| self.classify_error(code))
     }
 
     /// Opens the virtual table, and runs SQLite's integrity check on it.
@@ -184,7 +192,7 @@ impl VtabImporter<'_> {
         let name = quoted(&table.name);
         self.prepare(&format!("SELECT 1 FROM {name} LIMIT 0"))?;
         let mut check = self.prepare(&format!("PRAGMA integrity_check({name})"))?;
-        if check.step().map_err(|code| self.failed(code))? == Step::Row
+        if check.step().map_err(|code| self.classify_error(code))? == Step::Row
             && let ValueRef::Text(found) = check.column(0)
             && found != b"ok"
         {
@@ -198,19 +206,21 @@ impl VtabImporter<'_> {
     fn text(&self, sql: &str, name: &str) -> Result<Option<String>, Failure> {
         let name = [Value::Text(name.to_owned())];
         let mut prepared = self.prepare(sql)?;
-        let mut bound = prepared.bind(&name).map_err(|code| self.failed(code))?;
-        bound.step().map_err(|code| self.failed(code))?;
+        let mut bound = prepared
+            .bind(&name)
+            .map_err(|code| self.classify_error(code))?;
+        bound.step().map_err(|code| self.classify_error(code))?;
         Ok(bound.text(0))
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared, Failure> {
-        let sql = terminated(sql)?;
+        let sql = to_c_string(sql)?;
         let prepared = self.0.prepare_internal(&sql);
-        prepared.map_err(|code| self.failed(code))
+        prepared.map_err(|code| self.classify_error(code))
     }
 
     /// Classifies SQLite's last error. Corruption here is the fault of the imported dump, not of storage.
-    fn failed(&self, code: Code) -> Failure {
+    fn classify_error(&self, code: Code) -> Failure {
         match self.0.stopped() {
             Some(stopped) => Failure::Stopped(stopped.into()),
             None if code.is_system_error() && code.primary() != Code::CORRUPT => {
@@ -222,7 +232,7 @@ impl VtabImporter<'_> {
     }
 }
 
-fn terminated(sql: &str) -> Result<CString, Failure> {
+fn to_c_string(sql: &str) -> Result<CString, Failure> {
     CString::new(sql).map_err(|_| Failure::Invalid("there is a zero in its name".to_owned()))
 }
 
@@ -258,7 +268,7 @@ fn detail(sql: &str) -> Detail {
     }
 }
 
-/// Whether two statements make the same table. Earlier versions of R*Tree wrote types that change nothing.
+/// Whether two CREATE TABLE statements are equivalent. Ignores the redundant column types that older R*Tree versions wrote.
 fn are_same(one: &str, other: &str) -> bool {
     let plain = |sql: &str| {
         let tokens: Vec<String> = tokens(sql)

@@ -7,7 +7,7 @@ use tidemark_protocol::{Value, ValueRef};
 use super::{Table, text};
 use crate::sql::RunError;
 use crate::sql::affinity::affinity;
-use crate::sql::vectors::{VECTOR_INDEX, calls_marker};
+use crate::sql::vectors::{VECTOR_INDEX, defines_vector_index};
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -251,8 +251,8 @@ impl Definition {
             .map(|(index, _)| index.name.as_str())
     }
 
-    /// Whether a new column would give another meaning to a word in the table's or an index's expressions. SQLite takes such a word
-    /// for a string, a truth value or the rowid only while no column has that name.
+    /// Whether adding a column of this name would change the meaning of an expression in the table or its indexes. SQLite reads `"x"`
+    /// as a string, `true` as a boolean and `oid` as the rowid only while no column has that name.
     pub(super) fn would_shadow(&self, column: &str) -> bool {
         let mut special = ["true", "false"].iter().chain(&ROWID_NAMES);
         let is_special = special.any(|name| name.eq_ignore_ascii_case(column));
@@ -312,7 +312,7 @@ fn vector_column(sql: &str) -> Option<String> {
         .filter(|token| !token.is("("))
         .map(|token| unquoted(token.text).into_owned());
     let column = names.find(|name| !name.eq_ignore_ascii_case(VECTOR_INDEX));
-    calls_marker(sql).then(|| column.unwrap_or_default())
+    defines_vector_index(sql).then(|| column.unwrap_or_default())
 }
 
 /// The tokens of a `CREATE TABLE` that stand in parentheses after one of these keywords.

@@ -13,7 +13,7 @@ use super::definition::{Definition, integer};
 use super::{Table, text};
 use crate::ffi::Code;
 use crate::sql::RunError;
-use crate::sql::errors::coded;
+use crate::sql::errors::error_with_code;
 use crate::sql::foreign_keys::MISMATCH;
 
 /// The temporary table that holds the rows during a rebuild. Its columns have no type, so they convert nothing.
@@ -36,7 +36,7 @@ pub(super) fn rebuild(
     };
     let count = || {
         enforces_keys
-            .then(|| orphans(table))
+            .then(|| count_orphans(table))
             .transpose()
             .map(Option::unwrap_or_default)
     };
@@ -55,7 +55,7 @@ pub(super) fn rebuild(
             "FOREIGN KEY constraint failed, because rows would refer to no row under the new definition of {}",
             table.name
         );
-        return Err(coded(
+        return Err(error_with_code(
             message,
             Code(Code::CONSTRAINT_FOREIGNKEY),
             table.statement,
@@ -84,25 +84,25 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
     ))?;
 
     let mut entries = Vec::new();
-    for (book, column) in SYSTEM_TABLES {
+    for (system_table, column) in SYSTEM_TABLES {
         let names = Vec::from_iter(
             table
-                .pragma("table_info", book)?
+                .pragma("table_info", system_table)?
                 .iter()
                 .map(|row| text(&row[1])),
         );
         if !names.is_empty() {
-            let (book, marks, names) = (
-                table.qualified(book),
+            let (system_table, marks, names) = (
+                table.qualified(system_table),
                 ", ?".repeat(names.len()),
                 names.join(", "),
             );
             let rows = table.rows(
-                &format!("SELECT rowid, * FROM {book} WHERE {column} = ?1"),
+                &format!("SELECT rowid, * FROM {system_table} WHERE {column} = ?1"),
                 &named,
             )?;
             entries.push((
-                format!("INSERT INTO {book} (rowid, {names}) VALUES (?{marks})"),
+                format!("INSERT INTO {system_table} (rowid, {names}) VALUES (?{marks})"),
                 rows,
             ));
         }
@@ -141,7 +141,7 @@ fn create_sql(database: &str, sql: &str) -> String {
 }
 
 /// Counts the violating rows for each foreign key of the table, and of the tables that reference it.
-pub(super) fn orphans(table: Table<'_>) -> Result<BTreeMap<String, usize>, RunError> {
+pub(super) fn count_orphans(table: Table<'_>) -> Result<BTreeMap<String, usize>, RunError> {
     let children = format!(
         "SELECT DISTINCT s.name FROM {} s, pragma_foreign_key_list(s.name, ?2) k
          WHERE s.type = 'table' AND (s.name = ?1 OR k.\"table\" = ?1 COLLATE NOCASE)",
@@ -151,7 +151,7 @@ pub(super) fn orphans(table: Table<'_>) -> Result<BTreeMap<String, usize>, RunEr
     let mut counts = BTreeMap::new();
     for child in table.rows(&children, &names)? {
         let child = text(&child[0]);
-        // A key's number changes when another is added, so it is known by its parent and its columns.
+        // Identify each foreign key by its parent table and columns, because its id changes when another key is added.
         let mut keys = BTreeMap::<i64, (String, usize)>::new();
         for row in table.pragma("foreign_key_list", &child)? {
             let (name, _) = keys.entry(integer(&row[0])).or_default();

@@ -1,9 +1,9 @@
 //! Functions that statements may call.
 //!
-//! This is an allowlist, so clients get no new function of SQLite or libSQL until it has been reviewed. It has more than D1's:
+//! This is an allowlist, so clients get no new function of SQLite or libSQL until it has been reviewed. Beyond D1's list, it allows
 //! `json_pretty`, `json_error_position`, `soundex`, vectors, and the functions that report SQLite's version.
 //!
-//! SQLite gives a function's own name, in lower case.
+//! SQLite passes the registered lower-case name, however the SQL spells it.
 
 /// The function by which libSQL runs `ALTER COLUMN`.
 pub(super) const ALTER_COLUMN: &str = "libsql_alter_column";

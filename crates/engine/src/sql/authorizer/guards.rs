@@ -1,7 +1,6 @@
-//! Guards against SQLite bugs by which a statement could overflow a buffer or exhaust the stack.
+//! Refuses statements that would trigger known SQLite buffer or stack overflows, listed in `docs/reference/sqlite.md`.
 //!
-//! Each guard measures the resource at risk, not the number of actions: SQLite compiles one statement many times, and many statements
-//! inside one. `docs/reference/sqlite.md` lists the bugs.
+//! The guards run in the authorizer. Each measures the resource that would overflow, such as stack depth or the terms of one query.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,8 +16,7 @@ pub(super) const TERMS_MAX: usize = 32_000;
 const JOINED_MAX: usize = 200;
 /// Column references are deduplicated only beyond this many.
 const DEDUP_THRESHOLD: usize = 1000;
-/// Stack that compiling may take, of the 2 MiB of a thread. Each trigger and each action of a foreign key is compiled
-/// inside of the one that fires it.
+/// The most stack that compiling may use, out of a thread's 2 MiB. SQLite compiles triggers and foreign key actions recursively.
 const STACK_BYTES_MAX: usize = 1 << 20;
 
 /// Sorted, for binary search.
@@ -42,7 +40,7 @@ const AGGREGATES: [&str; 12] = [
 pub(crate) struct Guards {
     terms: Terms,
     /// An FTS5 function that was just authorized, and whose table argument must be the next action.
-    lacks_table: Option<&'static str>,
+    pending_fts5_call: Option<&'static str>,
     /// The statement makes an index of a temporary table.
     indexes_temporary: bool,
 }
@@ -53,8 +51,8 @@ impl Guards {
         if stack_bytes > STACK_BYTES_MAX {
             return Err(Refusal::Depth);
         }
-        // The action after a function is its first argument.
-        if let Some(function) = self.lacks_table.take()
+        // SQLite authorizes a function's first argument right after the function. For FTS5 functions it must be the table.
+        if let Some(function) = self.pending_fts5_call.take()
             && (action.code != c::SQLITE_READ || action.first != action.second)
         {
             return Err(Refusal::Table(function));
@@ -66,11 +64,11 @@ impl Guards {
             }
             c::SQLITE_FUNCTION => {
                 let name = action.second.unwrap_or_default();
-                self.lacks_table = functions::fts5_auxiliary(name);
+                self.pending_fts5_call = functions::fts5_auxiliary(name);
                 self.terms.aggregates += usize::from(AGGREGATES.binary_search(&name).is_ok());
             }
             c::SQLITE_READ => self.terms.add_column(action),
-            // SQLite resolves all names of a query in one go. Any other action begins a statement or a query.
+            // Any other action starts a new statement or query, so restart the counts.
             _ => self.terms = Terms::default(),
         }
         self.terms.check()
@@ -78,7 +76,7 @@ impl Guards {
 
     /// Runs the final check and resets the guards. Call this after a statement has been compiled.
     pub(crate) fn finish(&mut self) -> Result<(), Refusal> {
-        let lacking = std::mem::take(self).lacks_table;
+        let lacking = std::mem::take(self).pending_fts5_call;
         lacking.map_or(Ok(()), |function| Err(Refusal::Table(function)))
     }
 }

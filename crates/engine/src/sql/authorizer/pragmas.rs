@@ -1,8 +1,7 @@
-//! Every PRAGMA of libSQL, and whether SQLite or the engine handles it.
+//! Lists every PRAGMA of libSQL, and whether SQLite or the engine handles it.
 //!
-//! Clients share connections, and how files are written is the node's decision. So SQLite never sees a client set anything
-//! but the two numbers in the file's header. It ignores such a statement, and the engine answers in its place
-//! (`sql/client_state.rs`).
+//! Clients share connections, and must not change how the node writes its files. So they can set only `application_id` and
+//! `user_version` directly. Other assignments are refused, or compiled as no-ops and emulated per client (`sql/client_state.rs`).
 
 use std::ffi::CStr;
 
@@ -55,7 +54,7 @@ pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) default: i64,
     /// Whether the setting changes what statements do, and so is passed to SQLite. Tuning settings are only stored.
-    pub(crate) is_switch: bool,
+    pub(crate) affects_sql: bool,
     /// Whether setting the PRAGMA returns the new value.
     pub(crate) echoes: bool,
     /// Parses a value as SQLite does. `None` leaves the setting unchanged.
@@ -67,7 +66,7 @@ impl Setting {
         Self {
             name,
             default,
-            is_switch: false,
+            affects_sql: false,
             echoes: false,
             parse,
         }
@@ -78,7 +77,7 @@ impl Setting {
     }
 
     const fn switch(mut self) -> Self {
-        self.is_switch = true;
+        self.affects_sql = true;
         self
     }
 
@@ -126,7 +125,7 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     Setting::flag("recursive_triggers", 0).switch(),
     Setting::flag("reverse_unordered_selects", 0).switch(),
     Setting::tuning("secure_delete", 0, |value| {
-        word(&["off", "on", "fast"], value).or(Some(is_on(value).into()))
+        keyword_index(&["off", "on", "fast"], value).or(Some(is_on(value).into()))
     })
     .switch()
     .echoing(),
@@ -151,7 +150,7 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     })
     .echoing(),
     Setting::tuning("locking_mode", 0, |value| {
-        word(&["normal", "exclusive"], value)
+        keyword_index(&["normal", "exclusive"], value)
     })
     .echoing(),
     Setting::tuning("mmap_size", 0, |value| {
@@ -160,14 +159,14 @@ pub(crate) static SETTINGS: [Setting; 33] = [
     .echoing(),
     Setting::tuning("soft_heap_limit", 0, not_negative).echoing(),
     Setting::tuning("synchronous", 2, |value| {
-        let level = word(&["off", "normal", "full", "extra"], value);
+        let level = keyword_index(&["off", "normal", "full", "extra"], value);
         let number = value.parse().ok().filter(|level| (0..7).contains(level));
         let is_off = among(&["no", "false"], value);
         level.or(number).or(Some((!is_off).into()))
     }),
     Setting::tuning("temp_store", 0, |value| {
         let number = value.parse().ok().filter(|place| (0..3).contains(place));
-        word(&["default", "file", "memory"], value)
+        keyword_index(&["default", "file", "memory"], value)
             .or(number)
             .or(Some(0))
     }),
@@ -191,7 +190,7 @@ fn int32(value: &str) -> i64 {
 }
 
 /// Returns the index of `value` in `words`, ignoring case.
-fn word(words: &[&str], value: &str) -> Option<i64> {
+fn keyword_index(words: &[&str], value: &str) -> Option<i64> {
     let mut numbered = (0..).zip(words);
     let found = numbered.find(|(_, word)| value.eq_ignore_ascii_case(word));
     found.map(|(number, _)| number)
@@ -277,7 +276,7 @@ pub(crate) fn find(name: &str) -> Pragma {
 }
 
 /// Authorizes a PRAGMA. Unless `is_statement`, it comes from FTS5, R*Tree, or a table such as `pragma_table_info`.
-pub(super) fn judge(
+pub(super) fn check_action(
     name: &str,
     value: Option<&str>,
     policy: Policy,
@@ -299,7 +298,7 @@ pub(super) fn judge(
         (Pragma::Inspect | Pragma::Header, _) | (Pragma::Fixed | Pragma::Guarded(_), None) => {
             Ok(Verdict::Allow)
         }
-        (Pragma::Setting(setting), None) if setting.is_switch => Ok(Verdict::Allow),
+        (Pragma::Setting(setting), None) if setting.affects_sql => Ok(Verdict::Allow),
         (Pragma::CheckDrops, _) => Ok(Verdict::Ignore),
         // Dumps enable `writable_schema` for their virtual tables, which `owner/script.rs` creates in another way.
         (Pragma::Guarded(_), Some(value))

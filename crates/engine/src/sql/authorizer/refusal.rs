@@ -1,6 +1,6 @@
 //! The error for a refused statement: what it was, why it is refused, and what to do.
 //!
-//! The advice depends on how the statement came: in a request to D1's API, on a connection, or in a file. Under D1's limits a
+//! The advice depends on how the statement came: in a request to D1's API, on a connection, or in a file. With `--sql-limits d1`, a
 //! request gets D1's own messages, so that programs can be tested against them.
 
 use tidemark_protocol::Rules;

@@ -6,7 +6,7 @@ use super::pragmas::{self, Pragma};
 use super::{Action, StepCost, Verdict, among, volatility};
 use crate::sql::VectorChanges;
 
-const CHECKS: [&str; 4] = [
+const INTEGRITY_PRAGMAS: [&str; 4] = [
     "integrity_check",
     "quick_check",
     "pragma_integrity_check",
@@ -41,7 +41,7 @@ pub(crate) struct StatementFacts {
     /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
     pub(crate) pragma: bool,
     /// SQLite ignored this PRAGMA, with this value, so that the engine can answer it.
-    pub(crate) unanswered: Option<(Pragma, Option<String>)>,
+    pub(crate) ignored_pragma: Option<(Pragma, Option<String>)>,
     /// The statement is a SAVEPOINT, RELEASE or ROLLBACK TO.
     pub(crate) savepoint: bool,
     /// `true` for a script's BEGIN and `false` for its COMMIT. Both are no-ops.
@@ -62,7 +62,9 @@ impl StatementFacts {
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.writes_temp();
         self.checks_integrity |= matches!(action.code, c::SQLITE_PRAGMA | c::SQLITE_READ)
-            && action.first.is_some_and(|name| among(&CHECKS, name));
+            && action
+                .first
+                .is_some_and(|name| among(&INTEGRITY_PRAGMAS, name));
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
                 self.rows = true;
@@ -82,7 +84,7 @@ impl StatementFacts {
                 let pragma = pragmas::find(action.first.unwrap_or_default());
                 self.schema |= matches!(pragma, Pragma::Header) && action.second.is_some();
                 if verdict == Verdict::Ignore {
-                    self.unanswered = Some((pragma, action.second.map(str::to_owned)));
+                    self.ignored_pragma = Some((pragma, action.second.map(str::to_owned)));
                 }
             }
             c::SQLITE_CREATE_VIEW | c::SQLITE_CREATE_TEMP_VIEW => {

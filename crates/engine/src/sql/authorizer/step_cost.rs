@@ -1,9 +1,8 @@
-//! Estimates how long one step of a statement may take. SQLite checks limits only between steps.
+//! Estimates how long a statement may run without being interruptible, as SQLite checks limits only between its VM steps.
 //!
-//! Most steps take microseconds. Some function calls take longer, and so does the search for the first row of some tables. The
-//! authorizer notes them while a statement is compiled.
+//! Most steps take microseconds, but some functions and virtual tables take much longer. The authorizer detects them during compilation.
 //!
-//! SQLite's own limit on the length of values is no help: below it `printf` gives NULL, and no error, for a longer text.
+//! Lowering SQLite's value length limit would also bound the time, but makes `printf` silently return NULL for longer results.
 
 use libsql_ffi as c;
 

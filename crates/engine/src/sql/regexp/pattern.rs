@@ -22,11 +22,10 @@ const SMALL_SIZE_MAX: usize = 1 << 20;
 /// How many patterns the cache holds.
 const CACHED_MAX: usize = 64;
 /// Characters of a pattern that an error shows.
-const SHOWN_MAX: usize = 60;
+const EXCERPT_CHARS_MAX: usize = 60;
 
-/// A node's recent patterns, the last used first. SQLite forgets a pattern when its statement ends, and compiling one takes far
-/// longer than the `INSERT` whose `CHECK` has it.
-/// A clone is the same cache.
+/// A node-wide LRU cache of compiled regular expressions, shared by its clones. SQLite keeps a compiled pattern only until the
+/// statement ends, so without this cache each `INSERT` would recompile the patterns in its table's `CHECK` constraints.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("Patterns")]
 pub struct Patterns(Arc<Mutex<VecDeque<Arc<Pattern>>>>);
@@ -48,7 +47,7 @@ impl Patterns {
         source: &str,
         ends_in_newline: bool,
     ) -> Result<Arc<Pattern>, Failure> {
-        let is_it = |it: &Arc<Pattern>| it.source == source && it.suits(ends_in_newline);
+        let is_it = |it: &Arc<Pattern>| it.source == source && it.is_valid_for(ends_in_newline);
         {
             let mut cache = self.0.lock();
             if let Some(at) = cache.iter().position(is_it) {
@@ -99,7 +98,7 @@ impl Pattern {
             // Without `seek`, every offset at which no match begins counts as a backtrack.
             .seek(true);
         if tree.has_descendant_or_self(|part| matches!(part, Expr::SubroutineCall(_))) {
-            // A group is copied to each place that calls it. No instruction is larger than the whole pattern.
+            // Subroutine calls are inlined, so limit the instruction count, assuming at most `size` bytes per instruction.
             builder.max_prog_size((SIZE_MAX / size).min(BYTES_MAX));
         }
         Ok(Self {
@@ -111,7 +110,7 @@ impl Pattern {
     }
 
     /// Whether this compiled form is valid for a text with (or without) a final newline.
-    pub(crate) fn suits(&self, ends_in_newline: bool) -> bool {
+    pub(crate) fn is_valid_for(&self, ends_in_newline: bool) -> bool {
         self.for_final_newline != Some(!ends_in_newline)
     }
 
@@ -134,14 +133,14 @@ impl Pattern {
     fn backtrack_error(&self, text: &str) -> Failure {
         Failure::Message(format!(
             "regexp pattern '{}' backtracks too much in a text of {} bytes; avoid nested repetitions, or anchor it with ^",
-            shown(&self.source),
+            excerpt(&self.source),
             text.len()
         ))
     }
 }
 
-/// Reserves a pattern's memory. Running statements may exceed the cache's size, up to half of the statement memory pool. Small
-/// patterns get an eighth more, so that one statement with many large patterns does not fail the others.
+/// Charges a compiled pattern to the memory budget. All patterns together may use half as much as the statement memory limit. That
+/// cap is an eighth higher for a small pattern, so that one client's large patterns do not make other statements fail.
 fn reserve(budget: &Budget, size: usize) -> Result<Reservation, Failure> {
     let mut all_max = budget.statement_bytes.size() / 2;
     if size <= SMALL_SIZE_MAX {
@@ -204,12 +203,12 @@ fn reason(error: &Error) -> String {
 }
 
 fn invalid(source: &str, reason: &str) -> Failure {
-    let source = shown(source);
+    let source = excerpt(source);
     Failure::Message(format!("invalid regexp pattern '{source}': {reason}"))
 }
 
-fn shown(source: &str) -> String {
-    match source.char_indices().nth(SHOWN_MAX) {
+fn excerpt(source: &str) -> String {
+    match source.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &source[..end]),
         None => source.to_owned(),
     }

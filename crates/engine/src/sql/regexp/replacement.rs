@@ -45,7 +45,7 @@ impl<'r> Replacement<'r> {
         }
     }
 
-    /// Appends the replacement of one match. Returns false if it is malformed or names a group that took no part.
+    /// Appends the replacement of one match. Returns false if it is malformed or names a group that did not match.
     pub(crate) fn append(
         &self,
         groups: &Captures<'_, str>,

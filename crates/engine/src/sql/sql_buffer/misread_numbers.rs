@@ -1,8 +1,7 @@
-//! Rewrites the numbers that SQLite 3.47.0 misreads.
+//! Works around a bug in SQLite 3.47.0's parsing of floating-point literals (fixed in 3.47.2).
 //!
-//! It reads a text between 1.8446744073709550592eN and 1.8446744073709551609eN as about twice its value, if it takes all twenty
-//! digits (fixed in 3.47.2). The nearest text that it reads correctly differs by less than half the distance between two
-//! doubles.
+//! A literal between 1.8446744073709550592eN and 1.8446744073709551609eN can be read as about twice its value. It is replaced with
+//! the nearest literal that parses correctly, which differs by less than half the gap between two doubles.
 
 use std::ops::Range;
 
@@ -25,7 +24,7 @@ pub(super) fn rewrite(text: &mut [u8]) {
         let is_decimal = |byte: &u8| b"0123456789.eE_+-".contains(byte);
         if kind == TokenKind::Literal
             && token.iter().all(is_decimal)
-            && let Some(digits) = misread(token)
+            && let Some(digits) = misread_digits(token)
         {
             write(token, digits);
         }
@@ -34,7 +33,7 @@ pub(super) fn rewrite(text: &mut [u8]) {
 }
 
 /// Returns the range of digits to replace, if SQLite would misread the number.
-fn misread(number: &[u8]) -> Option<Range<usize>> {
+fn misread_digits(number: &[u8]) -> Option<Range<usize>> {
     let end = number.iter().position(|byte| matches!(byte, b'e' | b'E'));
     let (mantissa, exponent) = number.split_at(end.unwrap_or(number.len()));
     let exponent: i64 = match exponent {

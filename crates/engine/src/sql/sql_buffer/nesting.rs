@@ -1,8 +1,7 @@
-//! Bounds the nesting that SQLite does not bound itself.
+//! Refuses statements that nest deeply enough to overflow SQLite's stack.
 //!
-//! SQLite bounds the depth of expressions, but counts neither common table expressions, each of which may read from the one before,
-//! nor `COLLATE` after `COLLATE`. A text of some ten thousand of them exhausts the stack and ends the process (CVE-2026-119371,
-//! CVE-2026-119376; fixed in SQLite 3.54.0).
+//! SQLite's expression depth limit covers neither chains of common table expressions nor repeated `COLLATE` clauses. Some ten
+//! thousand of either crash the process (CVE-2026-119371, CVE-2026-119376; fixed in SQLite 3.54.0).
 
 use tidemark_protocol::sql::{TokenKind, first_token};
 

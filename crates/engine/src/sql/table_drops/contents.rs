@@ -1,4 +1,4 @@
-//! A summary of a table's rows, of bounded size, which shows whether they are still there or are there twice.
+//! A bounded-size fingerprint of a table's rows, for detecting later that rows were lost or duplicated.
 
 use std::ffi::{CStr, CString};
 
@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
-/// Of a table with more rows, a sample of about this size is compared. All rows are counted and summed.
+/// The approximate number of row hashes sampled from a large table. Counts and column checksums still cover all rows.
 const SAMPLE_ROWS: u64 = 1 << 17;
 
 /// For each column of an ordinary table: its name, whether SQLite generates its values, and what a key's action sets it to.
@@ -31,9 +31,9 @@ const SHADOW: &CStr = c"
     ORDER BY s.name DESC";
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct TableDigest {
     pub(super) count: u64,
-    /// Of a virtual table only the count is known. Triggers fill it from rows that a migration may have converted.
+    /// Whether this is a virtual table. Only its row count is compared, as triggers may refill it with converted values.
     is_virtual: bool,
     columns: Vec<Column>,
     /// The sample has the rows whose hash is a multiple of this.
@@ -55,7 +55,7 @@ struct Column {
     checksum: u64,
 }
 
-impl Contents {
+impl TableDigest {
     /// Returns `None` unless there is a table of this name that stores rows.
     pub(super) fn read(connection: &Connection, table: &str) -> Result<Option<Self>, Code> {
         let columns = columns(connection, table)?;

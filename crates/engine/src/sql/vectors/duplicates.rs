@@ -1,9 +1,8 @@
-//! Keeps a vector findable when an equal one is deleted (libSQL's issue 2197).
+//! Works around libSQL's issue 2197: deleting a vector from an index can make an identical vector unfindable.
 //!
-//! libSQL gives no node of the graph two edges to equal vectors. So the second of two is reached only through the first,
-//! and is lost with it. Just before libSQL deletes a node that has such a twin, the edges that its neighbours have to it are
-//! pointed at the twin. Edges from elsewhere cannot be found without reading the whole graph. In their place the nearest
-//! neighbours get a new one, where no other node becomes unreachable by that.
+//! A vector index is a graph in which no node has edges to two identical vectors. So a duplicate is reachable only through the
+//! original. Before libSQL deletes the original, this module redirects its neighbours' edges to the duplicate. Finding other incoming
+//! edges would need a full scan, so the nearest neighbours get extra edges instead, provided that all other nodes stay reachable.
 
 use std::ffi::CString;
 

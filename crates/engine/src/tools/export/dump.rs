@@ -18,8 +18,8 @@
 //! /* End of the Tidemark export. */ PRAGMA …;
 //! ```
 //!
-//! In D1's exports the rows follow their own table, so the text cannot be imported if they refer to a later table. Search
-//! indexes are exported with their content (`search_indexes.rs`); D1 refuses them.
+//! Unlike in D1, all tables are created before the first row, so that rows may reference later tables. Full-text, R*Tree and vector
+//! indexes are exported with their content (`search_indexes.rs`), which D1 does not support.
 //!
 //! Hidden rowids are kept if there are search indexes, which refer to them, or if a CHECK reads them. Otherwise they are
 //! dropped, as in the dumps of SQLite's shell.
@@ -43,7 +43,7 @@ const PIECE_CAPACITY: usize = PIECE_BYTES + PIECE_BYTES / 4;
 pub(super) struct Dump<F> {
     plan: Plan,
     output: DumpOutput,
-    reads: F,
+    parse_real: F,
     unwanted: bool,
     /// Statements begun.
     statement: usize,
@@ -55,11 +55,11 @@ pub(super) struct Dump<F> {
 }
 
 impl<F> Dump<F> {
-    pub(super) fn new(plan: Plan, output: DumpOutput, reads: F) -> Self {
+    pub(super) fn new(plan: Plan, output: DumpOutput, parse_real: F) -> Self {
         Self {
             plan,
             output,
-            reads,
+            parse_real,
             unwanted: false,
             statement: 0,
             has_rows: false,
@@ -75,7 +75,7 @@ impl<F> Dump<F> {
     }
 
     /// Whether the output has been closed by its receiver.
-    pub(super) fn is_unwanted(&self) -> bool {
+    pub(super) fn is_output_closed(&self) -> bool {
         self.unwanted
     }
 
@@ -117,8 +117,8 @@ impl<F: FnMut(&str) -> Option<f64>> ResultSink for Dump<F> {
         if index > 0 {
             self.text.push(b',');
         }
-        // A value may take 128 MiB as text.
-        write_value_in_parts(&mut self.text, value, &mut self.reads, |text| {
+        // Send a long value in parts, as its literal may take 128 MiB.
+        write_value_in_parts(&mut self.text, value, &mut self.parse_real, |text| {
             if text.len() >= PIECE_CAPACITY {
                 self.is_row_split = true;
                 send_piece(text, &mut self.output, &mut self.unwanted);

@@ -134,7 +134,7 @@ impl SqliteFile {
         let control = Control::until(Instant::now() + FOREVER);
         let options = RunOptions::new(Access::Write, Rules::Script, &control);
         // In an export of only some tables, foreign keys may reference tables that were left out.
-        self.sql.trust_references()?;
+        self.sql.skip_foreign_keys()?;
         self.sql.begin_write()?;
         let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
         ran.and_then(|ran| self.sql.commit(ran.count - 1))

@@ -53,7 +53,7 @@ pub(super) struct Selection<'s> {
     pub(super) schema: &'s Schema,
     options: &'s DumpOptions,
     vectors: VectorIndexes<'s>,
-    /// Whether to export hidden rowids, to which search indexes may refer. An index in the import's target uses new ones.
+    /// Whether to export implicit rowids. Exported search indexes need them, because they refer to rows by rowid.
     keeps_rowids: bool,
 }
 
@@ -89,14 +89,19 @@ impl Plan {
                      VALUES('table',{name},{name},0,{sql});"
                 );
             } else {
-                let _ = writeln!(text, "{}{}", creation(&object.sql), ending(&object.sql));
+                let _ = writeln!(
+                    text,
+                    "{}{}",
+                    create_statement(&object.sql),
+                    terminator(&object.sql)
+                );
             }
         }
         let is_early = |index: &Object| index.is_parent_key && part.has_schema() && part.has_data();
         for index in schema.objects.iter().filter(|index| is_early(index)) {
             let is_its = |table: &&Object| table.name.eq_ignore_ascii_case(&index.table);
             if exported.iter().any(is_its) {
-                let _ = writeln!(text, "{}{}", index.sql, ending(&index.sql));
+                let _ = writeln!(text, "{}{}", index.sql, terminator(&index.sql));
             }
         }
 
@@ -130,7 +135,7 @@ impl Plan {
             let views = schema.objects.iter().filter(|object| object.kind == "view");
             let views = views
                 .map(|object| &*object.name)
-                .filter(|name| part.wants(name));
+                .filter(|name| part.is_selected(name));
             // Compare in lower case, because a trigger stores its table's name as it was typed.
             let names: HashSet<String> = names.chain(views).map(str::to_ascii_lowercase).collect();
             let is_exported = |object: &&Object| names.contains(&object.table.to_ascii_lowercase());
@@ -138,7 +143,7 @@ impl Plan {
             for kind in ["index", "view", "trigger"] {
                 let objects = schema.objects.iter().filter(|object| object.kind == kind);
                 for object in objects.filter(is_exported).filter(|it| !is_early(it)) {
-                    let _ = writeln!(text, "{}{}", object.sql, ending(&object.sql));
+                    let _ = writeln!(text, "{}{}", object.sql, terminator(&object.sql));
                 }
             }
         }
@@ -174,15 +179,15 @@ impl Selection<'_> {
         !self.options.no_data
     }
 
-    fn wants(&self, name: &str) -> bool {
+    fn is_selected(&self, name: &str) -> bool {
         let tables = &self.options.tables;
         tables.is_empty() || tables.iter().any(|table| table == name)
     }
 
     /// Returns the tables to export, in order. Full-text tables that are copied verbatim come last, each before its shadow tables. An
-    /// import may create them last, and exporting again then gives the same text.
+    /// import may move them to the end of the schema, so this order keeps the text the same after a round trip.
     fn tables(&self) -> Vec<&Object> {
-        let tables = self.schema.tables().filter(|table| self.has(table));
+        let tables = self.schema.tables().filter(|table| self.includes(table));
         let (whole, mut exported): (Vec<_>, Vec<_>) =
             tables.partition(|table| table.storage == Storage::Shadow || self.is_verbatim(table));
         for table in whole
@@ -199,7 +204,7 @@ impl Selection<'_> {
     }
 
     /// Whether the export includes this table.
-    fn has(&self, table: &Object) -> bool {
+    fn includes(&self, table: &Object) -> bool {
         let name = &*table.name;
         if name.starts_with("sqlite_") || D1_TABLES.contains(&name) {
             return false;
@@ -207,14 +212,14 @@ impl Selection<'_> {
         if table.storage == Storage::Shadow {
             let mut owners = self.schema.tables();
             let owner = owners.find(|owner| table.is_shadow_of(&owner.name));
-            return owner.is_some_and(|owner| self.is_verbatim(owner) && self.has(owner));
+            return owner.is_some_and(|owner| self.is_verbatim(owner) && self.includes(owner));
         }
         if self.vectors.owns(name) {
             // Vector index tables are exported only with both schema and data. Otherwise the import builds the index itself.
             let mut tables = self.vectors.tables_in(name);
-            return self.has_schema() && self.has_data() && tables.any(|of| self.wants(of));
+            return self.has_schema() && self.has_data() && tables.any(|of| self.is_selected(of));
         }
-        self.wants(name)
+        self.is_selected(name)
     }
 
     /// Whether a full-text table is exported verbatim: as a row of `sqlite_schema`, plus its shadow tables.
@@ -233,7 +238,10 @@ impl Selection<'_> {
             let mut rows = Table::new(&table.name, rowid, &columns, Insert::New);
             // Read in the table's order, not in that of a covering index.
             rows.select.push_str(" NOT INDEXED");
-            if let Some(only) = self.vectors.row_filter(&table.name, |of| self.wants(of)) {
+            if let Some(only) = self
+                .vectors
+                .row_filter(&table.name, |of| self.is_selected(of))
+            {
                 rows.select.push_str(&only);
             }
             return Some(rows);
@@ -290,7 +298,7 @@ impl Table {
 }
 
 /// Adds `IF NOT EXISTS` for a quoted table name, as D1's exports do, and for libSQL's vector metadata table.
-fn creation(sql: &str) -> String {
+fn create_statement(sql: &str) -> String {
     match sql.strip_prefix("CREATE TABLE ") {
         Some(rest) if rest.starts_with(['"', '\'']) || VectorIndexes::is_shared(rest) => {
             format!("CREATE TABLE IF NOT EXISTS {rest}")
@@ -300,7 +308,7 @@ fn creation(sql: &str) -> String {
 }
 
 /// Returns the semicolon for a schema statement, after closing any comment at the statement's end.
-fn ending(sql: &str) -> String {
+fn terminator(sql: &str) -> String {
     format!(
         "{};",
         tidemark_protocol::sql::comment_closer(sql).unwrap_or_default()
@@ -331,7 +339,7 @@ mod tests {
                 ";",
             ),
         ] {
-            assert_eq!(ending(sql), want, "{sql}");
+            assert_eq!(terminator(sql), want, "{sql}");
         }
     }
 }

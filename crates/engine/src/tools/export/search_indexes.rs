@@ -6,8 +6,8 @@
 //! | R*Tree | its rows: they determine it | the same |
 //! | vectors (DiskANN) | its tables verbatim, then the index, which adopts them | the existing index is updated row by row |
 //!
-//! The tables do not determine a full-text index: it has the rows that it was given, and settings. Nor do they determine a
-//! vector index, which has the neighbours that it happened to find.
+//! Full-text and vector indexes are copied verbatim where possible, because rebuilding could change them: a full-text index has its own settings and may cover only some rows, and a vector index's
+//! graph is not deterministic.
 
 use tidemark_protocol::dump::quote_text;
 
@@ -66,8 +66,8 @@ impl SearchKind {
 }
 
 /// Where libSQL keeps the settings of all indexes of vectors.
-const SETTINGS: &str = "libsql_vector_meta_shadow";
-const MARK: &str = "libsql_vector_idx";
+const VECTOR_META_TABLE: &str = "libsql_vector_meta_shadow";
+const VECTOR_INDEX_FUNCTION: &str = "libsql_vector_idx";
 
 pub(super) struct VectorIndexes<'s> {
     indexes: Vec<&'s Object>,
@@ -76,7 +76,11 @@ pub(super) struct VectorIndexes<'s> {
 impl<'s> VectorIndexes<'s> {
     pub(super) fn of(schema: &'s Schema) -> Self {
         let is_one = |object: &&Object| {
-            object.kind == "index" && object.sql.to_ascii_lowercase().contains(MARK)
+            object.kind == "index"
+                && object
+                    .sql
+                    .to_ascii_lowercase()
+                    .contains(VECTOR_INDEX_FUNCTION)
         };
         let indexes = schema.objects.iter().filter(is_one);
         Self {
@@ -86,14 +90,15 @@ impl<'s> VectorIndexes<'s> {
 
     /// Whether `table` is a vector index's shadow table, or the vector metadata table.
     pub(super) fn owns(&self, table: &str) -> bool {
-        table == SETTINGS || self.tables_in(table).next().is_some()
+        table == VECTOR_META_TABLE || self.tables_in(table).next().is_some()
     }
 
     /// Returns the indexed tables whose vector indexes store data in `table`.
     pub(super) fn tables_in(&self, table: &str) -> impl Iterator<Item = &'s str> {
         let indexes = self.indexes.iter().filter(move |index| {
             let own = table.strip_suffix("_shadow");
-            table == SETTINGS || own.is_some_and(|own| own.eq_ignore_ascii_case(&index.name))
+            table == VECTOR_META_TABLE
+                || own.is_some_and(|own| own.eq_ignore_ascii_case(&index.name))
         });
         indexes.map(|index| &*index.table)
     }
@@ -102,7 +107,7 @@ impl<'s> VectorIndexes<'s> {
     pub(super) fn row_filter(&self, table: &str, wanted: impl Fn(&str) -> bool) -> Option<String> {
         let indexes = self.indexes.iter().filter(|index| wanted(&index.table));
         let names: Vec<_> = indexes.map(|index| quote_text(&index.name)).collect();
-        (table == SETTINGS).then(|| format!(" WHERE name IN ({})", names.join(",")))
+        (table == VECTOR_META_TABLE).then(|| format!(" WHERE name IN ({})", names.join(",")))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -111,6 +116,6 @@ impl<'s> VectorIndexes<'s> {
 
     /// Whether the SQL after `CREATE TABLE` names the metadata table that all vector indexes share.
     pub(super) fn is_shared(creation: &str) -> bool {
-        creation.starts_with(SETTINGS)
+        creation.starts_with(VECTOR_META_TABLE)
     }
 }

@@ -44,7 +44,7 @@ impl Candidates {
         let mut candidates = Self::default();
         let tables = "SELECT name FROM pragma_table_list WHERE type = 'table' AND name NOT GLOB 'sqlite_*' ORDER BY name";
         for table in copy.rows(tables)?.concat() {
-            if words.iter().any(|word| names(word, &table)) {
+            if words.iter().any(|word| is_identifier(word, &table)) {
                 candidates.add_from_words(copy, &table, &words)?;
             }
             candidates.add_foreign_keys(copy, &table, &words)?;
@@ -63,7 +63,7 @@ impl Candidates {
         let columns = copy.rows(&columns)?.concat();
         let (mut keys, mut unselective) = (Vec::new(), Vec::new());
         for at in 0..words.len() {
-            // The planner takes `deleted_at IS NULL` for a narrow search, and would give up better indexes for it.
+            // Skip `x IS NULL` if `x` is mostly NULL. The planner would assume that it is selective, and ignore better indexes.
             if let [name, is, null, ..] = &words[at..]
                 && is.is("IS")
                 && null.is("NULL")
@@ -81,7 +81,7 @@ impl Candidates {
         for clause in words.split(|word| word.is("BY")).skip(1) {
             self.add(table, sort_keys(clause, &columns));
         }
-        // The planner may prefer an existing index to any new one with a single column.
+        // Also offer two-column indexes that start like an existing one, which the planner may prefer to any single column.
         let first_columns = format!(
             "SELECT c.name FROM pragma_index_list({literal}) i, pragma_index_info(i.name) c WHERE c.seqno = 0"
         );
@@ -107,7 +107,7 @@ impl Candidates {
         let references =
             format!("SELECT \"table\", \"from\" FROM pragma_foreign_key_list({literal})");
         for reference in copy.rows(&references)? {
-            if words.iter().any(|word| names(word, &reference[0])) {
+            if words.iter().any(|word| is_identifier(word, &reference[0])) {
                 self.add(table, vec![quoted(&reference[1])]);
             }
         }
@@ -143,7 +143,9 @@ fn with_views(copy: &SchemaCopy, sql: &str) -> Result<String, RunError> {
     let mut next = 0;
     while let Some(text) = texts.get(next).cloned() {
         let words: Vec<_> = tokens(&text).collect();
-        let named = views.extract_if(.., |view| words.iter().any(|word| names(word, &view[0])));
+        let named = views.extract_if(.., |view| {
+            words.iter().any(|word| is_identifier(word, &view[0]))
+        });
         texts.extend(named.map(|view| view[1].clone()));
         next += 1;
     }
@@ -163,14 +165,14 @@ fn without_qualifiers<'t>(words: &[Token<'t>]) -> Vec<Token<'t>> {
     kept
 }
 
-fn names(word: &Token<'_>, name: &str) -> bool {
+fn is_identifier(word: &Token<'_>, name: &str) -> bool {
     matches!(word.kind, TokenKind::Word | TokenKind::Quoted)
         && unquoted(word.text).eq_ignore_ascii_case(name)
 }
 
 /// Returns the quoted column that a word names.
 fn column(word: &Token<'_>, columns: &[String]) -> Option<String> {
-    let found = columns.iter().find(|column| names(word, column));
+    let found = columns.iter().find(|column| is_identifier(word, column));
     found.map(|column| quoted(column))
 }
 

@@ -2,7 +2,7 @@
 
 /// The cost of reading a whole table.
 const SCAN: u64 = 1000;
-/// The cost of sorting a result. It is below the gain from a second equality, so that filters come first in an index.
+/// The cost of a sort. It is less than a second equality saves, so indexes for filtering beat indexes for sorting.
 const SORT: u64 = 20;
 
 pub(super) fn cost(plan: &[String]) -> u64 {

@@ -11,9 +11,10 @@ use crate::ffi::{Connection, Prepared, Setup, Step};
 use crate::options::Limits;
 use crate::read::readers::Reader;
 use crate::sql::sql_buffer::SqlBuffer;
-use crate::sql::{RunError, failure, zero_byte};
+use crate::sql::{RunError, failure, nul_byte_error};
 
-/// Virtual tables come first, because they create tables of their own. A plan shows neither triggers nor vector indexes.
+/// Selects the CREATE statements to copy, virtual tables first as they create their shadow tables. Triggers and vector indexes do not
+/// appear in query plans, and are skipped.
 const DEFINITIONS: &str = "SELECT sql FROM sqlite_schema \
     WHERE type != 'trigger' AND name NOT GLOB 'sqlite_*' AND sql NOT LIKE 'CREATE%INDEX%libsql_vector_idx%' \
     ORDER BY type != 'table', rootpage > 0, rowid";
@@ -107,7 +108,7 @@ impl SchemaCopy {
         }
     }
 
-    /// SQLite looks at the deadline only during long statements, and these are short.
+    /// Fails after the deadline. The statements here are too short for SQLite's progress handler to check it.
     fn check_deadline(&self) -> Result<(), RunError> {
         if Instant::now() < self.deadline {
             Ok(())
@@ -139,7 +140,7 @@ fn query<T>(
 ) -> Result<Vec<T>, RunError> {
     let failed = |code| failure(connection, code, None, 0, "plan a query");
     let mut buffer = SqlBuffer::new(sql, connection.statement_bytes_max());
-    let text = buffer.at(0).map_err(|_| zero_byte(0))?;
+    let text = buffer.at(0).map_err(|_| nul_byte_error(0))?;
     let mut rows = Vec::new();
     if let (Some(mut prepared), _) = connection.prepare(text, false).map_err(failed)? {
         while matches!(prepared.step().map_err(failed)?, Step::Row) {

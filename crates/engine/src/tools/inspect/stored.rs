@@ -11,7 +11,7 @@ use crate::files::finding::Severity;
 use crate::files::positions_journal;
 use crate::files::{MAIN, POSITIONS, WAL, is_marked_damaged, set_aside};
 
-/// The files of a database that no process has open. Only the checksum of the pages says which position they hold.
+/// A read-only view of a closed database's files. To find its position, match its checksum against `positions`.
 #[derive(derive_more::Debug)]
 #[debug("Stored {{ positions: {positions:?}, .. }}")]
 pub struct Stored {
@@ -23,8 +23,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Reads the journal and the WAL in `directory`. Of a database that is marked as damaged it reads the files that were set
-    /// aside. `None`: the database has no files.
+    /// Reads the positions journal and the WAL in `directory`. If the database is marked as damaged, reads the renamed `.damaged`
+    /// files instead. Returns `None` if the database has no files.
     pub fn open(directory: &DiskPath, id: LocalId) -> Option<Self> {
         let path = |name| match set_aside(directory, name) {
             aside if is_marked_damaged(directory) && aside.exists() => aside,
@@ -35,7 +35,7 @@ impl Stored {
             return None;
         }
         let journal = read_if_there(&positions).ok().flatten();
-        let survey = positions_journal::survey(id, &journal.unwrap_or_default());
+        let survey = positions_journal::inspect_journal(id, &journal.unwrap_or_default());
         let is_journal_damaged = survey
             .findings(&positions)
             .any(|finding| finding.severity != Severity::Unfinished);
@@ -64,7 +64,7 @@ impl Stored {
         &self,
         take: impl FnMut(PageNo, &[u8; PAGE_SIZE]) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.content()?.each(take)
+        self.content()?.for_each_page(take)
     }
 
     /// Reads all pages for their checksum.

@@ -42,12 +42,12 @@ pub(super) struct Frames {
 
 /// A running WAL checksum.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Sum {
+struct WalChecksum {
     values: [u32; 2],
     big_endian: bool,
 }
 
-impl Sum {
+impl WalChecksum {
     fn over(mut self, bytes: &[u8]) -> Self {
         for pair in bytes.chunks_exact(8) {
             let word = |from: usize| {
@@ -67,7 +67,7 @@ impl Sum {
     }
 
     fn stored(self, bytes: &[u8]) -> Self {
-        let values = [be(&bytes[..4]), be(&bytes[4..8])];
+        let values = [read_be_u32(&bytes[..4]), read_be_u32(&bytes[4..8])];
         Self { values, ..self }
     }
 
@@ -76,7 +76,7 @@ impl Sum {
     }
 }
 
-fn be(bytes: &[u8]) -> u32 {
+fn read_be_u32(bytes: &[u8]) -> u32 {
     u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
 }
 
@@ -99,32 +99,32 @@ impl Frames {
             return Ok(frames);
         }
         file.read_exact_at(&mut header, 0)?;
-        let unseeded = Sum {
+        let unseeded = WalChecksum {
             values: [0, 0],
             big_endian: header[3] & 1 == 1,
         };
         let sum = unseeded.over(&header[..24]);
         let stored = sum.stored(&header[24..]);
-        let is_ours = be(&header) & !1 == MAGIC
-            && be(&header[4..]) == VERSION
-            && be(&header[8..]) as usize == PAGE_SIZE;
+        let is_ours = read_be_u32(&header) & !1 == MAGIC
+            && read_be_u32(&header[4..]) == VERSION
+            && read_be_u32(&header[8..]) as usize == PAGE_SIZE;
         if !is_ours || sum != stored {
             let found = format!("header {}, checksum {}", hex(&header[..24]), stored.text());
             let expected = format!("checksum {} of a header of ours", sum.text());
             frames.tail = Some(Finding::damage(path, 0, found, expected));
             return Ok(frames);
         }
-        frames.follow(path, length, &header[16..24], sum)?;
+        frames.read_valid_frames(path, length, &header[16..24], sum)?;
         Ok(frames)
     }
 
     /// Reads frames while their salt and checksum match, and then checks the rest of the file.
-    fn follow(
+    fn read_valid_frames(
         &mut self,
         path: &DiskPath,
         length: u64,
         salt: &[u8],
-        mut sum: Sum,
+        mut sum: WalChecksum,
     ) -> io::Result<()> {
         self.end = HEADER_BYTES as u64;
         let mut offset = self.end;
@@ -137,9 +137,12 @@ impl Frames {
                 break;
             }
             sum = next;
-            open.push((PageNo(be(&frame)), offset + FRAME_HEADER_BYTES as u64));
+            open.push((
+                PageNo(read_be_u32(&frame)),
+                offset + FRAME_HEADER_BYTES as u64,
+            ));
             offset += FRAME_BYTES as u64;
-            if let pages @ 1.. = be(&frame[4..]) {
+            if let pages @ 1.. = read_be_u32(&frame[4..]) {
                 self.newest.extend(open.drain(..));
                 self.pages = Some(pages);
                 self.commits += 1;
@@ -157,7 +160,7 @@ impl Frames {
         length: u64,
         salt: &[u8],
         offset: u64,
-        sum: Sum,
+        sum: WalChecksum,
     ) -> io::Result<Option<Finding>> {
         let mut frame = vec![0; FRAME_BYTES];
         if !self.frame(offset, length, &mut frame)? {
@@ -226,6 +229,6 @@ impl Frames {
     }
 }
 
-fn frame_checksum(before: Sum, frame: &[u8]) -> Sum {
+fn frame_checksum(before: WalChecksum, frame: &[u8]) -> WalChecksum {
     before.over(&frame[..8]).over(&frame[FRAME_HEADER_BYTES..])
 }

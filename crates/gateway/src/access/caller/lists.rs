@@ -12,7 +12,7 @@ use super::{Caller, Permissions};
 use crate::http::options::RequestOptions;
 
 impl Caller<'_> {
-    /// Lists only the databases on which the request has some right.
+    /// Lists only the databases on which the request has some permission.
     pub async fn databases(&self, list: ListDatabases) -> Result<DatabaseList, Failure> {
         if self.sees_all() {
             return self.guard.node.databases(list).await;
@@ -34,7 +34,7 @@ impl Caller<'_> {
         })
     }
 
-    /// Returns the stored answer to a retried request, if the caller has the right that the first attempt required.
+    /// Returns the stored answer to a retried request, if the caller has the permission that the first attempt required.
     pub async fn first_answer(&self, request: RequestId) -> Result<Option<FirstAnswer>, Failure> {
         let first = self.guard.node.first_answer(request).await?;
         Ok(first.filter(|first| {
@@ -49,7 +49,7 @@ impl Caller<'_> {
         }))
     }
 
-    /// A right on the database's former name does not count, since that name may have a new owner.
+    /// Checks the permission by UUID only, since the database's former name may now belong to another tenant.
     fn may_undelete(&self, deleted: &DeletedDatabase) -> bool {
         self.rights(deleted.uuid).has(Right::Administer)
     }
@@ -64,7 +64,7 @@ impl Caller<'_> {
         if let Ok(database) = name_or_id.parse() {
             return Ok(database);
         }
-        if self.rights_on(name_or_id).has(Right::Administer) {
+        if self.rights_for_name(name_or_id).has(Right::Administer) {
             let mut deleted = self.guard.node.deleted(call, Some(name_or_id)).await?;
             deleted.retain(|it| self.may_undelete(it));
             // A retry must still find the database that its first try has undeleted.
@@ -76,10 +76,10 @@ impl Caller<'_> {
                 self.check_everywhere(Right::Administer)?;
             }
         }
-        self.resolved(name_or_id, options)
+        self.require_id(name_or_id, options)
     }
 
-    /// Returns the node's status, without the databases on which the request has no right.
+    /// Returns the node's status, without the databases on which the request has no permission.
     pub async fn status(&self) -> NodeStatus {
         let mut status = self.guard.node.status().await;
         let databases = &mut status.databases;
@@ -94,12 +94,12 @@ impl Caller<'_> {
             .with_children(&self.guard.node.children())
     }
 
-    /// Whether the request has a right on every database.
+    /// Whether the request has a permission on every database.
     pub fn sees_all(&self) -> bool {
         self.rights_by(|grants| grants.everywhere()) != Rights::NONE
     }
 
-    /// Counts the transactions of the databases on which the request has a right.
+    /// Counts the transactions of the databases on which the request has a permission.
     async fn commits(&self) -> u64 {
         if self.sees_all() {
             return self.guard.node.commits(CommitScope::All).await;

@@ -1,7 +1,7 @@
-//! Finds the databases that a request names.
+//! Resolves database names and UUIDs, without revealing to an unauthorized client whether a database exists.
 //!
-//! A client without rights to a database gets the same refusal whether the database exists or not. So [`Caller::resolve`] finds
-//! nothing and records the refusal, which then replaces the handler's answer.
+//! If the token lacks permission, [`Caller::resolve`] returns `None` and stores a "forbidden" error. The gateway then sends that
+//! error instead of the handler's response.
 
 use std::borrow::Cow;
 
@@ -24,7 +24,7 @@ impl Caller<'_> {
     }
 
     /// Resolves a name or UUID, and fails if there is no such database.
-    pub fn resolved(
+    pub fn require_id(
         &self,
         name_or_id: &str,
         options: &RequestOptions,
@@ -48,7 +48,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Whether the request has the right that it needs on `name_or_id`, which resolved to `found`.
+    /// Whether the request has the permission that it needs on `name_or_id`, which resolved to `found`.
     fn may_access(
         &self,
         name_or_id: &str,
@@ -58,7 +58,7 @@ impl Caller<'_> {
         let rights = match (&self.permissions, found) {
             (Ok(Permissions::All), _) => return true,
             (Err(_), _) => Rights::NONE,
-            // No name looks like a UUID, so this text is the name.
+            // The text is not a UUID, so it is the database's name, which need not be looked up.
             (Ok(Permissions::Granted(_)), Some(database))
                 if name_or_id.parse::<DatabaseId>().is_err() =>
             {
@@ -74,7 +74,7 @@ impl Caller<'_> {
         if options.is_searching && found.is_none_or(|it| node.name(it).is_none()) {
             return false;
         }
-        // The leader may know a database that this node does not know yet, and it checks the token too.
+        // Do not refuse an unknown UUID yet: this node may lag behind the leader, which checks the token again.
         let is_unknown_id = found.is_none() && name_or_id.parse::<DatabaseId>().is_ok();
         if !(is_unknown_id && node.upstream().is_some()) {
             // All refusals of a request are equal, so the first one is kept.
@@ -85,18 +85,18 @@ impl Caller<'_> {
 }
 
 impl Access for Caller<'_> {
-    fn may_name(&self, names: &[&str]) -> bool {
+    fn may_access_named(&self, names: &[&str]) -> bool {
         self.rights_by(|grants| grants.on(names))
             .has(required_right(self.route))
     }
 
-    fn may_name_otherwise(&self, name_or_id: &str) -> bool {
-        matches!(&self.permissions, Ok(Permissions::Granted(grants)) if grants.may_have_ids())
+    fn may_access_by_alias(&self, name_or_id: &str) -> bool {
+        matches!(&self.permissions, Ok(Permissions::Granted(grants)) if grants.can_match_uuid())
             || name_or_id.parse::<DatabaseId>().is_ok()
     }
 
     fn refuse_name(&self, name_or_id: &str) -> Failure {
-        let failure = self.explained(Failure::lacks(required_right(self.route)));
+        let failure = self.explain_denial(Failure::lacks(required_right(self.route)));
         self.refuse(failure, || Some(Object::named(name_or_id)))
     }
 

@@ -1,4 +1,4 @@
-//! Performs a caller's operations, each by its [`Rule`].
+//! Authorizes, runs and audits operations on whole databases, as each operation's [`Rule`] specifies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,9 @@ impl Caller<'_> {
         operation: Operation,
         options: &RequestOptions,
     ) -> Result<T, Failure> {
-        let performed = self.perform(operation, options.for_work()?, None).await;
+        let performed = self
+            .perform(operation, options.work_deadline()?, None)
+            .await;
         performed.map(OperationResult::into_result)
     }
 
@@ -33,7 +35,7 @@ impl Caller<'_> {
         operation: Operation,
         options: &RequestOptions,
     ) -> Result<T, Failure> {
-        self.run(operation, options.for_work()?, options.request)
+        self.run(operation, options.work_deadline()?, options.request)
             .await
     }
 
@@ -60,8 +62,8 @@ impl Caller<'_> {
             let database = rule.target.database();
             let mut rights = database.map(|it| self.rights(it));
             if let Target::Template(from) = rule.target {
-                // Only the leader knows whether a template in another cell is suspended.
-                rights = Some(self.rights_on(&from.template));
+                // Pass on the permissions for the template, since only the leader can check whether it is suspended.
+                rights = Some(self.rights_for_name(&from.template));
             }
             let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
             self.check_rule(rule, call).await?;
@@ -73,7 +75,7 @@ impl Caller<'_> {
                 Some((action, object)) => {
                     self.guard
                         .audit
-                        .audited(action, self.who.clone(), object, work)
+                        .run_audited(action, self.who.clone(), object, work)
                         .await
                 }
                 None => work.await,
@@ -119,7 +121,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Checks an undeletion under `name`. A new name gives the content to other tokens, as a branch does.
+    /// Authorizes an undeletion under `name`. Renaming needs read permission, since tokens for the new name see the data.
     async fn check_new_name(
         &self,
         database: DatabaseId,
@@ -131,7 +133,7 @@ impl Caller<'_> {
             if former == name {
                 return Ok(());
             }
-            if !self.rights_on(&former).has(Right::Read) {
+            if !self.rights_for_name(&former).has(Right::Read) {
                 let text = "The token does not have the right 'read' for the deleted database, which a new name \
                             needs: undelete it under its former name, or use a token that may read it";
                 let failure = Failure::new(FailureKind::Forbidden, text);

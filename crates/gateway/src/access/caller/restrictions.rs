@@ -1,5 +1,5 @@
-//! Applies a database's restrictions to the rights of a signed token. A token that may administer the database is exempt, so
-//! migrations and exports reach a suspended one.
+//! Reduces a signed token's permissions if the database is suspended or its tokens were rotated. Tokens that may administer the
+//! database are exempt, so that migrations and exports still work.
 
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::node::OperationResult;
@@ -9,12 +9,12 @@ use super::Caller;
 use crate::access::Grants;
 use crate::access::audit::Object;
 
-/// A signed token's rights on one database.
+/// A signed token's permissions on one database.
 #[derive(Clone, Copy)]
 pub(super) struct CachedRights {
     pub(super) database: DatabaseId,
     pub(super) rights: Rights,
-    /// The rights that the token would have if the database had no restrictions.
+    /// The permissions that the token would have if the database had no restrictions.
     pub(super) granted: Rights,
     /// Why `rights` is less than `granted`.
     reason: Option<Reason>,
@@ -42,7 +42,7 @@ impl From<Reason> for Failure {
 }
 
 impl Caller<'_> {
-    pub(super) fn restricted(
+    pub(super) fn apply_restrictions(
         &self,
         grants: &Grants,
         database: DatabaseId,
@@ -74,15 +74,15 @@ impl Caller<'_> {
         known
     }
 
-    /// Replaces a "forbidden" error with the suspension or token rotation of the last named database that caused it.
-    pub(super) fn explained(&self, failure: Failure) -> Failure {
+    /// If a suspension or token rotation caused a "forbidden" error, returns an error that names this cause instead.
+    pub(super) fn explain_denial(&self, failure: Failure) -> Failure {
         let reason = self.cached.lock().and_then(|it| it.reason);
         reason
             .filter(|_| failure.kind == FailureKind::Forbidden)
             .map_or(failure, Failure::from)
     }
 
-    /// Fails if a suspension or token rotation has removed the right to read a database. Writes no audit event.
+    /// Fails if a suspension or token rotation has removed permission to read a database. Writes no audit event.
     pub fn check_restrictions(&self, database: DatabaseId) -> Result<(), Failure> {
         let may_read = self.rights(database).has(Right::Read);
         let reason = self.cached.lock().and_then(|it| it.reason);
@@ -91,7 +91,7 @@ impl Caller<'_> {
             .map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Fails unless the caller may mint a token with this right, on one database or else on all.
+    /// Fails unless the caller may mint a token with this permission, on one database or else on all.
     pub fn check_minting(
         &self,
         database: Option<(DatabaseId, &str)>,
@@ -119,11 +119,11 @@ impl Caller<'_> {
             |(uuid, name)| Object::database(Some(name.to_owned()), uuid),
         );
         let minted = std::future::ready(Ok(OperationResult::Nothing(())));
-        // `audited` only returns the result of `minted`, which cannot fail.
+        // `run_audited` only returns the result of `minted`, which cannot fail.
         let _ = self
             .guard
             .audit
-            .audited(
+            .run_audited(
                 "mint",
                 self.who.clone(),
                 object.with_source(Some(token)),

@@ -1,4 +1,4 @@
-//! Runs a caller's statements. Each request carries the caller's rights, which SQLite's authorizer checks.
+//! Runs a caller's statements. Each request carries the caller's permissions, which SQLite's authorizer checks.
 
 use std::future::ready;
 
@@ -27,7 +27,7 @@ pub enum Purpose {
 }
 
 impl Caller<'_> {
-    /// Returns a request for [`Self::execute`], under the contract and the deadline of `options`.
+    /// Builds a request for [`Self::execute`], with the read consistency and deadline of `options`.
     pub fn statements(
         &self,
         database: DatabaseId,
@@ -78,20 +78,20 @@ impl Caller<'_> {
                 self.count(database, answer);
             }
         });
-        // Only SQLite knows which rights the statements need.
+        // Audit permission errors afterwards, since SQLite's authorizer only finds them while preparing the statements.
         done.map_err(move |failure| {
             if purpose == Purpose::Client {
                 self.count_failure(database, &failure);
             }
             match failure.kind == FailureKind::Forbidden {
-                true => self.refuse(self.explained(failure), || Some(self.object(database))),
+                true => self.refuse(self.explain_denial(failure), || Some(self.object(database))),
                 false => failure,
             }
         })
     }
 
-    /// A write transaction blocks other writers, so beginning one needs the right to write. The node checks the
-    /// statements of all other transactions.
+    /// Authorizes and runs one action of an interactive transaction. Beginning a write transaction needs write permission, because it
+    /// blocks other writers.
     pub fn step(&self, mut step: Step) -> impl Future<Output = Result<StepResult, Failure>> + Send {
         let database = step.database;
         let rights = self.rights(database);
@@ -124,7 +124,7 @@ impl Caller<'_> {
         let done = done.map_ok(move |mut result| {
             if let StepResult::Refused { failure, .. } = &mut result {
                 self.count_failure(database, failure);
-                *failure = self.explained(failure.clone());
+                *failure = self.explain_denial(failure.clone());
             }
             result
         });
@@ -135,10 +135,10 @@ impl Caller<'_> {
             let Some(holder) = holder else { return };
             match result {
                 StepResult::Answer(_) if ends => self.guard.owners.release(transaction),
-                // Update the holder, whose rights may have grown. If another token owns the transaction, it stays the owner.
+                // Update the holder, whose permissions may have grown. If another token owns the transaction, it stays the owner.
                 StepResult::Answer(_) => drop(self.claim(transaction, holder)),
                 StepResult::Ended(_) => self.guard.owners.release(transaction),
-                // Release only a new claim: an isolated leader also forwards, but keeps its open transactions.
+                // Undo the ownership only if this call recorded it. A partitioned leader may still have the transaction open.
                 StepResult::Forward(_) if is_new => self.guard.owners.release(transaction),
                 StepResult::Forward(_) | StepResult::Refused { .. } | StepResult::OutOfOrder => {}
             }
@@ -176,17 +176,17 @@ impl Caller<'_> {
         self.guard.owners.claim(transaction, holder, undo)
     }
 
-    /// Refuses a step in another token's transaction. Returns whether the step begins one that had no owner.
+    /// Fails if another token owns the transaction. Returns true if this call began it and recorded its owner.
     fn check_owner(&self, step: &Step, holder: Holder) -> Result<bool, Failure> {
         let transaction = (step.database, step.transaction);
         let owners = &self.guard.owners;
         let is_new = match step.action {
             Action::Begin { .. } => self.claim(transaction, holder).map(|was_known| !was_known),
-            // Check the restricted rights: the transaction may have written before its database was suspended.
+            // Check the restricted permissions: the transaction may have written before its database was suspended.
             Action::Commit => owners
                 .check(transaction, holder)
                 .map(|_| false)
-                .map_err(|it| self.explained(it)),
+                .map_err(|it| self.explain_denial(it)),
             Action::Run(_) | Action::RollBack => owners
                 .check(transaction, self.unrestricted(holder))
                 .map(|_| false),
@@ -194,7 +194,7 @@ impl Caller<'_> {
         is_new.map_err(|failure| self.refuse(failure, || Some(self.object(step.database))))
     }
 
-    /// Returns `holder` with its rights as granted, so that it still owns its transaction after a suspension.
+    /// Returns `holder` with its permissions as granted, so that it still owns its transaction after a suspension.
     fn unrestricted(&self, holder: Holder) -> Holder {
         let rights = self.cached.lock().map_or(holder.rights, |it| it.granted);
         Holder { rights, ..holder }

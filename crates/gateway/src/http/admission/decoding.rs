@@ -1,7 +1,7 @@
 //! Turns a body that is compressed, or has a byte-order mark, into plain UTF-8.
 //!
-//! The first bytes decide, because no JSON begins like them. `Content-Encoding` only explains a refusal: clients send it
-//! with values such as `utf-8`, and leave it out for gzip.
+//! The format is detected from the body's first bytes. `Content-Encoding` is used only in error messages, because it is unreliable:
+//! clients send values such as `utf-8`, or omit it for gzip.
 
 use std::io::{self, Read};
 
@@ -48,7 +48,7 @@ impl Admission {
                 return Ok(body);
             }
             let bytes = body.bytes.clone();
-            let text = self.blocking(move || {
+            let text = self.run_blocking(move || {
                 let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
                 text.map(String::from)
             });
@@ -73,7 +73,7 @@ impl Admission {
         let mut decoder = coding.decoder(data).map_err(damaged)?;
         let (mut plain, mut counted) = (Vec::new(), None);
         loop {
-            let step = self.blocking(move || {
+            let step = self.run_blocking(move || {
                 let read = decoder.by_ref().take(STEP_BYTES).read_to_end(&mut plain);
                 (decoder, plain, read)
             });
@@ -100,7 +100,7 @@ impl Admission {
         self.grow(head, counted, bytes)
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {

@@ -1,11 +1,10 @@
-//! Gives the WebSocket library one frame at a time, and makes it wait for memory before a large message.
+//! Applies the node's memory budget to large incoming WebSocket messages.
 //!
-//! A request can only be refused once its id is known, and the library shows nothing of a message before it has all of it. So this
-//! wrapper parses the frame headers before the library does. It stops reading until the budget has room for the message, which then
-//! must arrive within a timeout.
+//! The WebSocket library (tungstenite) allocates a frame's whole buffer as soon as it reads the frame's header. So this wrapper sits
+//! below the library, parses the headers first, and passes on one frame at a time. It withholds a large message's header until the
+//! budget grants the memory. The message must then arrive within a timeout.
 //!
-//! Trap: the library allocates a frame's buffer as soon as it has the header. So it gets the header only with the permit. Otherwise
-//! each waiting socket would own a buffer, and the allocator could reuse none of those that the others have filled and freed.
+//! The message has to wait because it cannot be refused: an error response needs the request id, which is inside the message.
 
 use std::io::{self, Cursor};
 use std::pin::Pin;
@@ -23,7 +22,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 /// A message up to this size needs no permit.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// The library may keep the buffers that it has grown for a frame up to this size.
-const KEPT_BYTES_MAX: u64 = 4096;
+const IDLE_BUFFER_BYTES_MAX: u64 = 4096;
 /// A large message holds memory that others wait for. It must start within this time, then arrive at [`BYTES_PER_MS_MIN`].
 const GRACE: Duration = Duration::from_secs(10);
 const BYTES_PER_MS_MIN: u64 = 32;
@@ -67,7 +66,7 @@ struct Frames {
     left: u64,
     /// The length so far of a fragmented message whose final frame has not begun.
     unfinished: Option<u64>,
-    /// The library has had a frame above [`KEPT_BYTES_MAX`], in either direction.
+    /// The library has had a frame above [`IDLE_BUFFER_BYTES_MAX`], in either direction.
     has_grown: bool,
 }
 
@@ -103,7 +102,7 @@ impl Frames {
                 self.unfinished = (!header.is_final).then_some(message);
             }
             self.header.clear();
-            self.has_grown |= length > KEPT_BYTES_MAX;
+            self.has_grown |= length > IDLE_BUFFER_BYTES_MAX;
             self.left = length;
             if length == 0 {
                 return passed;
@@ -143,7 +142,7 @@ impl<T> Metered<T> {
     }
 
     /// Records that the library has freed its buffers, and releases the permit of a large message.
-    pub(super) fn buffers_freed(&mut self) {
+    pub(super) fn on_buffers_freed(&mut self) {
         (self.frames.has_grown, self.state) = (false, State::Small);
     }
 
@@ -237,7 +236,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.frames.has_grown |= bytes.len() as u64 > KEPT_BYTES_MAX;
+        self.frames.has_grown |= bytes.len() as u64 > IDLE_BUFFER_BYTES_MAX;
         Pin::new(&mut self.io).poll_write(context, bytes)
     }
 

@@ -1,7 +1,7 @@
 //! A client's WebSocket, whose buffers are small while it is idle.
 //!
-//! The library's buffers keep the size of the largest frame, and cannot be shrunk. But [`Metered`] gives it nothing beyond the
-//! message that it reads. So between two messages, the library's socket can be recreated from the connection.
+//! tungstenite's buffers grow to the largest frame and never shrink. To free them, its stream is recreated on the same connection
+//! between two messages. No input is lost, because [`Metered`] never lets it read past the current message.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use super::{Io, Metered};
 
 /// The send timeout while other sockets may be waiting for this socket's memory.
-pub const SEND_WAIT: Duration = Duration::from_secs(10);
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A WebSocket that can shrink its buffers. The stream is `None` only while it is being recreated.
 pub struct Socket<T = Io>(Option<WebSocketStream<Metered<T>>>);
@@ -41,10 +41,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Socket<T> {
         }
         Box::pin(async {
             // Flush first, since the old socket may have a pong queued.
-            timeout(SEND_WAIT, self.flush()).await.ok()?.ok()?;
+            timeout(SEND_TIMEOUT, self.flush()).await.ok()?.ok()?;
             let config = *self.get_config();
             let mut io = self.0.take()?.into_inner();
-            io.buffers_freed();
+            io.on_buffers_freed();
             *self = Self::open(io, config).await;
             Some(())
         })

@@ -1,7 +1,7 @@
 //! Runs one HTTP/2 stream, and resets it if the client stops reading the response.
 //!
-//! Such a client need not block the socket: it just grants no window. hyper then stops polling the body, and has no timeout
-//! for that. So the body notes when it has handed over a piece, and the stream's task watches that time.
+//! The socket's write timeout misses a client that just stops extending its flow-control window. hyper then stops polling the
+//! response body for ever. So the body records when it last yielded a chunk, and the stream's task applies a timeout from then.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::http::sockets::SocketPermit;
-use crate::serve::{LAST_MESSAGE_WAIT, Permit, Slot};
+use crate::serve::{ConnectionState, LAST_MESSAGE_TIMEOUT, Permit};
 
 /// The largest chunk passed to hyper, which would queue a chunk of any size at once and so hide a stall.
 const PIECE_BYTES_MAX: usize = 16 << 10;
@@ -30,7 +30,7 @@ tokio::task_local! {
 
 /// The state of one HTTP/2 stream. It lives until the last chunk of the response is written or dropped.
 pub(super) struct Stream {
-    slot: Mutex<Slot>,
+    slot: Mutex<ConnectionState>,
     /// When the last chunk was passed to hyper. `None` while the node produces the next one.
     waits_for_client_since: Mutex<Option<Instant>>,
     _alive: oneshot::Sender<()>,
@@ -47,7 +47,7 @@ impl Stream {
     }
 
     /// Releases the stream's permit, and holds a socket permit instead.
-    pub(super) fn stay_open(&self, permit: &SocketPermit) {
+    pub(super) fn mark_long_lived(&self, permit: &SocketPermit) {
         let mut slot = self.slot.lock();
         (slot.connection, slot.socket) = (None, Some(permit.clone()));
     }
@@ -63,9 +63,9 @@ pub(super) async fn run(
 ) {
     let (alive, gone) = oneshot::channel();
     let stream = Arc::new(Stream {
-        slot: Mutex::new(Slot {
+        slot: Mutex::new(ConnectionState {
             connection: permit,
-            ..Slot::default()
+            ..ConnectionState::default()
         }),
         waits_for_client_since: Mutex::default(),
         _alive: alive,
@@ -73,7 +73,7 @@ pub(super) async fn run(
     let weak = Arc::downgrade(&stream);
     let cut = async {
         closing.cancelled().await;
-        sleep(LAST_MESSAGE_WAIT).await;
+        sleep(LAST_MESSAGE_TIMEOUT).await;
         if weak
             .upgrade()
             .is_none_or(|it| it.slot.lock().socket.is_none())

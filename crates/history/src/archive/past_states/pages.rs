@@ -1,13 +1,11 @@
-//! The pages of a past state.
+//! Provides the pages of a past state of a database.
 //!
-//! A *near* state is a snapshot of the live database, plus the old versions of the pages that differ. Any other state is fully
-//! rebuilt. Either way its page hashes match the checksum in its position, and each page that is read is compared with its hash. So a
-//! gap, a wrong index or a concurrent write cannot yield a wrong page.
+//! If few pages have changed since that state, only those are read from the history, and the rest from a snapshot of the live
+//! database. This is called a *near* state. Otherwise the whole state is rebuilt in an unlinked temporary file. In both cases each
+//! page read is verified against its hash, and the hashes against the state's checksum.
 //!
-//! A near state is not tied to one snapshot: the hashes show which pages of a snapshot it can use. It holds a snapshot only while it
-//! has readers, and each new reader replaces it by a newer one. So it pins the live database's WAL no longer than a read does.
-//!
-//! The temporary files here are unlinked, and need not survive a crash.
+//! An old snapshot would block WAL checkpoints. So a near state holds a snapshot only while it has readers, and each new reader swaps
+//! in a fresh one. Comparing hashes shows which further pages must then come from the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,10 +30,10 @@ const LATE_PAGES_MAX: usize = 16_384;
 #[derive(Clone, Debug)]
 pub struct PastPages {
     pub(super) content: Arc<Content>,
-    _base: Option<Arc<Mutex<Base>>>,
+    _base: Option<Arc<Mutex<LiveSnapshot>>>,
 }
 
-/// A past state, without holding a snapshot. If it is built on one, it is readable only while a [`PastPages`] of it exists.
+/// The cacheable part of a past state. If it needs a live snapshot, it is readable only while a [`PastPages`] holds one.
 #[derive(Debug)]
 pub(super) struct Content {
     source: Source,
@@ -55,12 +53,12 @@ struct Near {
     old: Mutex<OldPages>,
     /// A position of the live database for which `old` has every page that differs.
     covered: Mutex<Position>,
-    base: Mutex<Weak<Mutex<Base>>>,
+    base: Mutex<Weak<Mutex<LiveSnapshot>>>,
 }
 
 /// A snapshot of the live database.
 #[derive(Debug)]
-struct Base {
+struct LiveSnapshot {
     snapshot: Snapshot,
     /// Keeps the database from being closed as idle.
     _database: Arc<Database>,
@@ -87,7 +85,7 @@ impl PastPages {
     pub fn of_snapshot(database: Arc<Database>, snapshot: Snapshot) -> Self {
         let near = Near::same_as(snapshot.position(), snapshot.known_hashes());
         Self {
-            _base: Some(near.hold(database, snapshot)),
+            _base: Some(near.swap_snapshot(database, snapshot)),
             content: Content::new(Source::Near(near)),
         }
     }
@@ -118,7 +116,7 @@ impl PastPages {
         Ok(content.into_flattened())
     }
 
-    /// Drops the snapshot. The pages cannot be read until [`crate::Archive::resume_pages`].
+    /// Drops the snapshot. The pages cannot be read until [`crate::Archive::reattach_pages`].
     pub fn release(&mut self) {
         self._base = None;
     }
@@ -190,8 +188,8 @@ impl Content {
             Source::Rebuilt(_) => None,
             Source::Near(near) => {
                 let (database, snapshot) = snapshot_of(present)?;
-                near.cover(&snapshot, fetcher)?;
-                Some(near.hold(database, snapshot))
+                near.fetch_overwritten(&snapshot, fetcher)?;
+                Some(near.swap_snapshot(database, snapshot))
             }
         };
         Some(PastPages {
@@ -264,7 +262,7 @@ impl Near {
     }
 
     /// Fetches old pages until every page of the past state is in `snapshot` or in `old`.
-    fn cover(&self, snapshot: &Snapshot, fetcher: Option<&Fetcher<'_>>) -> Option<()> {
+    fn fetch_overwritten(&self, snapshot: &Snapshot, fetcher: Option<&Fetcher<'_>>) -> Option<()> {
         if *self.covered.lock() == snapshot.position() {
             return Some(());
         }
@@ -287,9 +285,13 @@ impl Near {
         Some(())
     }
 
-    /// Switches all readers of this state to `snapshot`. Call `cover` for it first.
-    fn hold(&self, database: Arc<Database>, snapshot: Snapshot) -> Arc<Mutex<Base>> {
-        let new = Base {
+    /// Switches all readers of this state to `snapshot`. Call `fetch_overwritten` for it first.
+    fn swap_snapshot(
+        &self,
+        database: Arc<Database>,
+        snapshot: Snapshot,
+    ) -> Arc<Mutex<LiveSnapshot>> {
+        let new = LiveSnapshot {
             snapshot,
             _database: database,
         };

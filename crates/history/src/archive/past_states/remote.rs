@@ -85,12 +85,14 @@ impl Archive {
         let (database, position) = remote.key();
         let hashes = remote.hashes().await.map_err(HistoryError::Remote)?;
         if hashes.iter().fold(0, |sum, hash| sum ^ hash) != position.checksum.0 {
-            return Err(arrived_damaged("the table of hashes"));
+            return Err(corruption_error("the table of hashes"));
         }
         let (root, path) = (self.root.clone(), self.scratch(database));
         let begun = self.on_thread(move || {
-            let draft = Draft::create(&root, path, hashes)?;
-            draft.take_from(&present).map(|missing| (draft, missing))
+            let draft = PartialDownload::create(&root, path, hashes)?;
+            draft
+                .copy_unchanged_pages(&present)
+                .map(|missing| (draft, missing))
         });
         let (mut draft, missing) = begun.await??;
         for pages in missing.chunks(REMOTE_PAGES_MAX).map(<[_]>::to_vec) {
@@ -104,13 +106,13 @@ impl Archive {
 }
 
 /// A state that is being downloaded into an unlinked temporary file.
-struct Draft {
+struct PartialDownload {
     path: DiskPath,
     file: DiskFile,
     hashes: Vec<u64>,
 }
 
-impl Draft {
+impl PartialDownload {
     fn create(root: &DiskPath, path: DiskPath, hashes: Vec<u64>) -> Result<Self, HistoryError> {
         disk_space::check(root, hashes.len() as u64 * PAGE_SIZE as u64)?;
         let file = path
@@ -122,7 +124,7 @@ impl Draft {
     }
 
     /// Copies the pages that are unchanged in the live database. Returns the numbers of the other pages.
-    fn take_from(&self, present: &Weak<Database>) -> Result<Vec<PageNo>, HistoryError> {
+    fn copy_unchanged_pages(&self, present: &Weak<Database>) -> Result<Vec<PageNo>, HistoryError> {
         let mut present = snapshot_of(present);
         let known = present.as_ref().map(|(_, now)| now.known_hashes());
         let known = known.into_iter().flatten().chain(std::iter::repeat(0));
@@ -149,7 +151,7 @@ impl Draft {
             let content = contents.next().filter(|it| page_hash(*page, it) == hash);
             self.write(
                 *page,
-                content.ok_or_else(|| arrived_damaged(&format!("page {page}")))?,
+                content.ok_or_else(|| corruption_error(&format!("page {page}")))?,
             )?;
         }
         Ok(())
@@ -162,7 +164,7 @@ impl Draft {
     }
 }
 
-fn arrived_damaged(what: &str) -> HistoryError {
+fn corruption_error(what: &str) -> HistoryError {
     let text = format!("{what} of the past state arrived damaged from another voter: try again");
     HistoryError::Remote(Failure::unavailable(text))
 }

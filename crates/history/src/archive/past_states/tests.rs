@@ -168,7 +168,7 @@ async fn released_pages_hold_no_snapshot_and_resume_after_later_writes() {
         pages.release();
         assert_eq!(Arc::strong_count(open.database()), 1);
         voter.write(&open, &update(row)).await;
-        assert!(archive.resume_pages(&mut pages, open.database()).await);
+        assert!(archive.reattach_pages(&mut pages, open.database()).await);
         assert_eq!(pages.fetched_count(), row as usize);
         check(archive, open.id(), &pages).await;
     }

@@ -21,7 +21,7 @@ async fn encrypted_stores_name_the_database_whose_last_batch_or_folder_is_gone()
     };
     let uploader = Uploader::new(voter.clone(), Arc::clone(&voter.archive), &store);
     let mut uploader = uploader.await.unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     for database in [&free, &bound] {
         voter.write(database, INSERT).await;
     }

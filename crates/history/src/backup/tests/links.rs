@@ -16,7 +16,7 @@ async fn branch(voter: &Voter, origin: Origin) -> Origin {
     };
     let archive = &voter.archive;
     archive.link(link, archive.now_ms()).await.unwrap();
-    archive.pins.clear_requests();
+    archive.pins.clear_temporary_pins();
     Origin {
         database,
         position: origin.first(),
@@ -53,10 +53,10 @@ async fn chain_of_branches_outlives_the_pruning_of_its_live_parent() {
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
     let mut uploader = uploader.await.unwrap();
     let mut check = async |chain: &[Origin]| {
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
         // The parent's objects are older than the links, and are removed first.
         for (name, _) in backup.list().await.unwrap() {
-            if let Some((file, _)) = crate::backup::object_names::part_of(&name)
+            if let Some((file, _)) = crate::backup::object_names::parse_part_name(&name)
                 && file.starts_with(&parent.id().to_string())
                 && !archive.folder().join(file).exists()
             {
@@ -142,7 +142,7 @@ async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
         let backup = store.within(&archive.backup_name().await.unwrap());
         let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
         let mut uploader = uploader.await.unwrap();
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
         let (mut story, mut times) = (format!("seed {seed}"), vec![0]);
         for _ in 0..20 {
             let kept = states.iter().filter(|it| folder(it).exists());
@@ -178,9 +178,9 @@ async fn branches_outlive_any_order_of_deletion_undeletion_and_expiry() {
                 continue;
             }
             // The objects of removed files leave the store in any order.
-            uploader.pass().await.unwrap();
+            uploader.run_full_pass().await.unwrap();
             for (name, _) in backup.list().await.unwrap() {
-                let file = crate::backup::object_names::part_of(&name);
+                let file = crate::backup::object_names::parse_part_name(&name);
                 let is_gone = file.is_some_and(|(file, _)| !root.join(file).exists());
                 if (is_gone || crate::backup::object_names::is_batch(&name)) && random.bool() {
                     assert_eq!(backup.remove(&[name]).await.count, 0);

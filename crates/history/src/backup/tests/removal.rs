@@ -20,12 +20,12 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
     let mut first = uploader(sound(&full, None)).await;
     let mut last = None;
     for sql in [TABLE, INSERT, INSERT] {
-        first.pass().await.unwrap();
+        first.run_full_pass().await.unwrap();
         voter.write(&kept, sql).await;
         last = Some(voter.write(&deleted, sql).await);
         first.upload_changes().await.unwrap();
     }
-    first.pass().await.unwrap();
+    first.run_full_pass().await.unwrap();
     voter.write(&kept, INSERT).await;
     let id = deleted.id();
     voter.delete(id).await;
@@ -41,8 +41,8 @@ async fn backup_is_whole_after_a_kill_at_any_removal() {
             let fault = Fault::KillsAtRemoval(Arc::new(removals.into()), kill.clone());
             let mut uploader = uploader(faulty(&memory, fault)).await;
             let passes = async {
-                uploader.pass().await.unwrap();
-                uploader.pass().await.unwrap();
+                uploader.run_full_pass().await.unwrap();
+                uploader.run_full_pass().await.unwrap();
             };
             kill.run_until_cancelled(passes).await.is_none()
         };
@@ -85,7 +85,7 @@ async fn backup_continues_and_removes_what_it_can_while_the_store_locks_objects(
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &locked);
     let mut uploader = uploader.await.unwrap();
     for _ in 0..2 {
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
         voter.write(&orders, INSERT).await;
         uploader.upload_changes().await.unwrap();
     }

@@ -14,7 +14,7 @@ async fn test_round(tester: &mut RestoreTester, uploader: &mut Uploader) {
         }
     };
     tokio::select! {
-        proved = tester.round() => assert!(proved.unwrap()),
+        proved = tester.run_round() => assert!(proved.unwrap()),
         () = copied => unreachable!("it goes on for ever"),
     }
 }
@@ -48,8 +48,8 @@ async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
     // Record a failed restore test, or the first pass would remove the old object.
     let database = orders.id().to_string();
     let doubt = [(database.clone(), "as if".to_owned())];
-    archive.note_failed_backups(doubt.into()).await.unwrap();
-    uploader.pass().await.unwrap();
+    archive.save_failed_backups(doubt.into()).await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     test_round(&mut tester, &mut uploader).await;
     assert!(archive.failed_backups().await.unwrap().is_empty());
 
@@ -65,13 +65,13 @@ async fn damaged_backup_is_found_and_keeps_everything_until_it_is_repaired() {
         test_round(&mut tester, &mut uploader).await;
         let found = archive.failed_backups().await.unwrap();
         assert!(found.keys().eq([&database]), "{found:?}");
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
         assert!(old.exists(), "{found:?}");
     }
     // The last pass has uploaded the removed object again.
     test_round(&mut tester, &mut uploader).await;
     assert!(archive.failed_backups().await.unwrap().is_empty());
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     assert!(!old.exists());
 }
 
@@ -89,7 +89,7 @@ async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
     let sound = sound(&memory, None);
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &sound);
     let mut uploader = uploader.await.unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     let backup = sound.within(&archive.backup_name().await.unwrap());
     for number in 0..100 {
         let name = format!("log/0000000000000000-{number}");
@@ -98,7 +98,7 @@ async fn tests_of_the_backup_download_what_is_allowed_and_no_old_batch() {
 
     let (store, requests) = counted(&memory, Fault::None);
     let mut tester = RestoreTester::new(Arc::clone(archive), store.clone(), Allowance::new(0, 0));
-    assert!(!tester.round().await.unwrap());
+    assert!(!tester.run_round().await.unwrap());
     assert_eq!(requests.load(Ordering::Relaxed), 0);
 
     // The allowance covers the large database once. The second round tests only the catalogue.
@@ -137,7 +137,7 @@ async fn backup_of_a_branch_needs_its_parent_until_the_origin_expires() {
     let mut uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store)
         .await
         .unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     let backup = store.within(&archive.backup_name().await.unwrap());
     let mut tester = RestoreTester::new(Arc::clone(archive), store, Allowance::new(0, 1 << 30));
     let mut passes = async || {
@@ -157,7 +157,7 @@ async fn backup_of_a_branch_needs_its_parent_until_the_origin_expires() {
     assert!(!passes().await);
 
     voter.delete(parent.id()).await;
-    archive.pins.clear_requests();
+    archive.pins.clear_temporary_pins();
     // The first sweep notices the deletion.
     for is_kept in [true, false] {
         archive.sweep_older(&*voter, Duration::ZERO).await;

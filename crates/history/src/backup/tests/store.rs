@@ -75,10 +75,10 @@ async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
         try_join_all([(); 8].map(|()| objects.get("one"))).await
     };
     let shaky = Fault::Shaky(Mutex::new(fastrand::Rng::with_seed(1)));
-    for fault in [shaky, Fault::Slow((OBJECT_WAIT * 2 / 3).into())] {
+    for fault in [shaky, Fault::Slow((REQUEST_TIMEOUT * 2 / 3).into())] {
         assert_eq!(eight_from(fault).await.unwrap(), ["content"; 8]);
     }
-    let never = eight_from(Fault::Slow((OBJECT_WAIT * 2).into())).await;
+    let never = eight_from(Fault::Slow((REQUEST_TIMEOUT * 2).into())).await;
     assert!(
         matches!(never, Err(BackupError::Timeout { .. })),
         "{never:?}"

@@ -25,7 +25,7 @@ async fn backup_is_the_history_however_the_store_behaves() {
             .await
             .unwrap();
         for _ in 0..2 {
-            uploader.pass().await.unwrap();
+            uploader.run_full_pass().await.unwrap();
             assert_backup_matches(&sound, &voter, &here).await;
             voter.write(&orders, INSERT).await;
             uploader.upload_changes().await.unwrap();
@@ -71,17 +71,21 @@ async fn backup_is_completed_after_a_kill_at_any_upload() {
         let work = async {
             let mut uploader =
                 uploader(faulty(&memory, Fault::Kills(uploads.into(), kill.clone()))).await;
-            uploader.pass().await.unwrap();
+            uploader.run_full_pass().await.unwrap();
             for sql in [INSERT, "INSERT INTO t SELECT randomblob(1500000)", INSERT] {
                 voter.write(&orders, sql).await;
                 uploader.upload_changes().await.unwrap();
             }
-            uploader.pass().await.unwrap();
+            uploader.run_full_pass().await.unwrap();
         };
         let survived = kill.run_until_cancelled(work).await.is_some();
 
         voter.write(&orders, INSERT).await;
-        uploader(sound(&memory, None)).await.pass().await.unwrap();
+        uploader(sound(&memory, None))
+            .await
+            .run_full_pass()
+            .await
+            .unwrap();
         assert_backup_matches(&sound(&memory, None), &voter, &home.path().join("archive")).await;
         if survived {
             assert!(uploads >= 8, "{uploads} uploads");
@@ -102,7 +106,7 @@ async fn writes_continue_while_the_store_is_full_and_are_uploaded_afterwards() {
     let archive = Arc::clone(&voter.archive);
     let uploader = Uploader::new(voter.clone(), archive, &store);
     let mut uploader = uploader.await.unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
 
     is_full.store(true, Ordering::Relaxed);
     requests.store(0, Ordering::Relaxed);
@@ -131,9 +135,9 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     let archive = &voter.archive;
     let here = home.path().join("archive");
     let memory = Arc::new(InMemory::new());
-    let pass = async |store| {
+    let run_full_pass = async |store| {
         let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
-        uploader.await.unwrap().pass().await.unwrap();
+        uploader.await.unwrap().run_full_pass().await.unwrap();
     };
     let sound = sound(&memory, Some("a"));
     let is_whole = async |name: &str| {
@@ -145,19 +149,19 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
             .unwrap();
         crate::history_is_whole(backup.fetch.unwrap().folder()).unwrap()
     };
-    pass(sound.clone()).await;
+    run_full_pass(sound.clone()).await;
     let old = archive.backup_name().await.unwrap();
 
     std::fs::remove_file(here.join("copy")).unwrap();
     let kill = CancellationToken::new();
     let dying = faulty(&memory, Fault::Kills(1.into(), kill.clone()));
-    assert_eq!(kill.run_until_cancelled(pass(dying)).await, None);
+    assert_eq!(kill.run_until_cancelled(run_full_pass(dying)).await, None);
     let new = archive.backup_name().await.unwrap();
     assert_eq!((is_whole(&old).await, is_whole(&new).await), (true, false));
     let lacking = behind_their_ends(&sound.within(&new)).await;
     assert_eq!(lacking, [orders.id()]);
 
-    pass(sound.clone()).await;
+    run_full_pass(sound.clone()).await;
     assert!(is_whole(&new).await);
     assert_backup_matches(&sound.within(&new), &voter, &here).await;
 }
@@ -179,14 +183,14 @@ async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
         let archive = Arc::clone(&voter.archive);
         let uploader = Uploader::new(voter.clone(), archive, &store);
         let mut uploader = uploader.await.unwrap();
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
 
         requests.store(0, Ordering::Relaxed);
         for _ in 0..10 {
             voter.write(&written, INSERT).await;
             uploader.upload_changes().await.unwrap();
         }
-        uploader.pass().await.unwrap();
+        uploader.run_full_pass().await.unwrap();
         of_a_day.push(requests.load(Ordering::Relaxed));
     }
     assert_eq!(of_a_day[0], of_a_day[1]);
@@ -216,7 +220,7 @@ async fn database_of_a_jurisdiction_is_uploaded_to_its_store_alone() {
     let archive = &voter.archive;
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
     let mut uploader = uploader.await.unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     for database in [&free, &bound] {
         voter.write(database, INSERT).await;
     }
@@ -262,13 +266,13 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
     noted.write(b"1\n").unwrap();
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
     let mut uploader = uploader.await.unwrap();
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     uploader.upload_changes().await.unwrap();
     assert_eq!(archive.uploaded_until(), 1);
 
     let us = Some("us".to_owned());
     voter.jurisdictions.lock().insert(bound.id(), us);
-    uploader.pass().await.unwrap();
+    uploader.run_full_pass().await.unwrap();
     let until = archive.uploaded_until();
     assert!(until > 1);
     let noted: i64 = noted.read_to_string().unwrap().trim().parse().unwrap();

@@ -53,7 +53,7 @@ pub(crate) struct Lifetime {
 }
 
 impl Lifetime {
-    /// Long enough for a cache to share one response among all waiting clients. A stale one would end the next poll at once.
+    /// One second lets a CDN share a response among all waiting clients. A longer lifetime would answer their next poll with old data.
     pub(super) const LONG_POLL: Self = Self {
         fresh: 1,
         stale: 0,

@@ -92,7 +92,7 @@ impl<'u> Parameters<'u> {
         }
         self.first_error.take().map_or(Ok(()), Err)?;
         let options = self.options(head, limits)?;
-        let unless = parsed("unless", &self.unless)?;
+        let unless = parse_param("unless", &self.unless)?;
         if unless.is_some() && matches!(options.freshness, Freshness::At(_)) {
             return Err(invalid_property(
                 "unless",
@@ -127,7 +127,7 @@ impl<'u> Parameters<'u> {
             Some("exact") => ValueForm::Exact,
             Some(_) => return Err(invalid_property("values", "is neither 'exact' nor 'd1'")),
         };
-        if let Some(at) = parsed("at", &self.at)? {
+        if let Some(at) = parse_param("at", &self.at)? {
             if options.freshness != Freshness::Any {
                 return Err(invalid_property(
                     "at",
@@ -136,14 +136,14 @@ impl<'u> Parameters<'u> {
             }
             options.freshness = Freshness::At(at);
         }
-        let after = parsed("after", &self.after);
+        let after = parse_param("after", &self.after);
         let after = after.map_err(|it| Failure::new(FailureKind::BadBookmark, it.message))?;
         options.read = contract(options.read, after)?;
         Ok(options)
     }
 }
 
-/// Returns the contract of a GET, from the session in its headers and `after=` in its URL.
+/// Returns the read consistency of a GET, from the session in its headers and `after=` in its URL.
 pub(crate) fn contract(
     session: ReadContract,
     after: Option<Bookmark>,
@@ -163,7 +163,10 @@ pub(crate) fn contract(
     })
 }
 
-fn parsed<T: FromStr<Err: Display>>(name: &str, text: &Text<'_>) -> Result<Option<T>, Failure> {
+fn parse_param<T: FromStr<Err: Display>>(
+    name: &str,
+    text: &Text<'_>,
+) -> Result<Option<T>, Failure> {
     let parsed = text.as_deref().map(str::parse).transpose();
     parsed.map_err(|error| invalid_property(name, error))
 }

@@ -1,9 +1,9 @@
-//! A WebSocket with watches and streams of changes.
+//! Serves a subscriber's WebSocket, which carries live queries (*watches*) and change streams.
 //!
-//! One task reads a message or sends one, and queues nothing. While a send waits for a slow client, no source is polled.
+//! One task alternates between reading and sending. It has no queue: while a slow client blocks a send, no updates are fetched.
 //!
-//! Trap: a node has many idle sockets. The task keeps no head of a request, which would pin the server's read buffer, and boxes
-//! what it seldom needs.
+//! A node has many idle sockets, so the task must stay small. It boxes rarely used state, and drops the upgrade request's headers,
+//! which would keep the HTTP read buffer alive.
 
 pub(super) mod user;
 
@@ -23,7 +23,7 @@ use tidemark_apps::App;
 use tidemark_gateway::access::Credential;
 use tidemark_gateway::http::admission::memory_failure;
 use tidemark_gateway::http::paths::parse_fields;
-use tidemark_gateway::http::web_socket::{HELLO_WAIT, Socket, Upgrade, close};
+use tidemark_gateway::http::web_socket::{HELLO_TIMEOUT, Socket, Upgrade, close};
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::malformed;
 use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
@@ -36,7 +36,7 @@ use super::watches::{WATCHES_MAX, Watches};
 use super::wire::{accept, send};
 use crate::watch::changes::Consumer;
 use crate::watch::message::{Message, Messages};
-use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, seal, unseal};
+use crate::watch::relay::{KEEPALIVE_INTERVAL, REQUEST_BYTES_MAX, append_crc, strip_crc};
 
 /// The maximum number of change streams per socket.
 const STREAMS_MAX: usize = 16;
@@ -47,7 +47,7 @@ struct Connection {
     streams: VecDeque<(u64, Messages)>,
     /// The default credential for messages that have no token. It may be an invalid one.
     credential: Credential,
-    /// The first message has arrived. A `state` sent earlier would miss the watches that a relaying node hands over.
+    /// Whether the first message has arrived. No update is sent earlier, as a relaying node sends all its watches in it.
     has_begun: bool,
     /// The socket is for an end user of this app, and takes only the messages of [`user`].
     app: Option<Arc<App>>,
@@ -66,8 +66,8 @@ pub(super) fn upgrade(
     app: Option<Arc<App>>,
     greeting: Option<Bytes>,
 ) -> Response {
-    let is_for_node = watches.search.is_for_node;
-    let bytes_max = if is_for_node {
+    let serves_relay = watches.search.serves_relay;
+    let bytes_max = if serves_relay {
         REQUEST_BYTES_MAX
     } else {
         MESSAGE_BYTES_MAX
@@ -100,7 +100,7 @@ impl Connection {
                 return Ok(());
             }
         }
-        let is_for_node = self.watches.search.is_for_node;
+        let serves_relay = self.watches.search.serves_relay;
         let closing = self.watches.search.gateway.sockets.closing.clone();
         let mut due = None;
         while socket.shrink().await.is_some() {
@@ -131,12 +131,12 @@ impl Connection {
                 biased;
                 elapsed = timer => match elapsed {
                     None => return Ok(()),
-                    Some(()) if is_for_node && self.has_begun => {
+                    Some(()) if serves_relay && self.has_begun => {
                         due = None;
                         vec![Outgoing::Json(Bytes::new())]
                     }
                     Some(()) => {
-                        let reason = format!("the socket had no hello or no token for {HELLO_WAIT:?}");
+                        let reason = format!("the socket had no hello or no token for {HELLO_TIMEOUT:?}");
                         let _ = socket.send(close(CloseCode::Policy, &reason)).await;
                         return Ok(());
                     }
@@ -159,7 +159,7 @@ impl Connection {
                         refusals.into_iter().map(Outgoing::OfWatches).collect()
                     }
                     // Between nodes an unreadable frame means corruption. The other node will reconnect.
-                    Some(Err(_)) if is_for_node => return Ok(()),
+                    Some(Err(_)) if serves_relay => return Ok(()),
                     Some(Err(error)) => return Err(unreadable(&error)),
                 },
                 reply = outgoing, if self.has_begun => vec![reply?],
@@ -200,16 +200,16 @@ impl Connection {
 
     /// Returns the keepalive interval for a node, or the `hello` timeout for an unauthenticated client. Otherwise `None`.
     fn timer(&self) -> Option<Duration> {
-        match self.watches.search.is_for_node {
+        match self.watches.search.serves_relay {
             true => Some(KEEPALIVE_INTERVAL),
-            false => (!self.watches.is_admitted()).then_some(HELLO_WAIT),
+            false => (!self.watches.is_admitted()).then_some(HELLO_TIMEOUT),
         }
     }
 
     fn encode(&self, json: Bytes) -> (Data, Bytes) {
-        if self.watches.search.is_for_node {
+        if self.watches.search.serves_relay {
             let mut bytes = Vec::from(json);
-            seal(&mut bytes, 0);
+            append_crc(&mut bytes, 0);
             return (Data::Binary, bytes.into());
         }
         (Data::Text, json)
@@ -232,9 +232,9 @@ impl Connection {
         refusals: &mut Vec<Message>,
     ) -> Result<Vec<ClientMessage>, Failure> {
         let messages = match frame {
-            frame if self.watches.search.is_for_node => {
+            frame if self.watches.search.serves_relay => {
                 self.has_begun = true;
-                serde_json::from_slice(&unseal(frame.into_data())?)
+                serde_json::from_slice(&strip_crc(frame.into_data())?)
                     .map_err(|error| malformed(&error))?
             }
             Frame::Text(text) => match parse(&text) {

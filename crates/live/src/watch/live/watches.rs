@@ -1,12 +1,10 @@
-//! The watches (live queries) of one connection. They survive a change of source: this node, or a relay from a leader.
+//! The live queries (*watches*) of one connection, with failover between sources of results: this node, or a relay from the leader.
 //!
-//! A new source gets all watches in one step, each with the ETag of its last answer, and the last bookmark. So equal rows are
-//! not sent again, bookmarks never go back, and the first `state` covers every watch.
+//! On failover, all watches are sent to the new source at once, with their last ETags and the connection's last bookmark. So the
+//! client gets no unchanged rows again and never sees an older state, and the first update covers every watch.
 //!
-//! Each watch has a token, which the node that runs it checks. A connection without a token of its own finds its source with a
-//! watch's token, and has no source while it has no watch.
-//!
-//! The watches of an end user have statement names in place of SQL, and share the connection's token.
+//! Each watch has a token, which the node that runs it checks. A connection with no token of its own uses a watch's token to open the
+//! source. An end user's watches share the connection's token, and have statement names in place of SQL.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -40,7 +38,7 @@ pub(super) struct Watches {
     pub(super) search: Search<ValueForm>,
     pub(super) form: ValueForm,
     source: Option<Source>,
-    /// An empty subscription, whose first state shows that this node can replace the relay.
+    /// While relaying: a local subscription without queries. Its first update shows that this node has caught up.
     candidate: Option<Box<dyn Subscription>>,
     /// The connection's own token.
     own: Option<Registration>,
@@ -52,7 +50,7 @@ pub(super) struct Watches {
     floor: Option<Bookmark>,
     /// Watches that have failed, whose errors are yet to be sent to the client.
     ended: VecDeque<(u64, Failure)>,
-    alarm: Arc<Notify>,
+    end_signal: Arc<Notify>,
     throttle: Throttle,
 }
 
@@ -100,7 +98,7 @@ impl Watches {
             watches: BTreeMap::new(),
             floor: None,
             ended: VecDeque::new(),
-            alarm: Arc::default(),
+            end_signal: Arc::default(),
             throttle: Throttle::default(),
         })
     }
@@ -122,7 +120,7 @@ impl Watches {
                 &self.search.gateway,
                 credential,
                 &self.search.database(),
-                &self.alarm,
+                &self.end_signal,
             ),
         }
     }
@@ -286,14 +284,14 @@ impl Watches {
 
     /// Waits for the next message. A failure ends the connection. It is cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Message, Failure> {
-        let alarm = Arc::clone(&self.alarm);
+        let end_signal = Arc::clone(&self.end_signal);
         loop {
             if let Some((id, failure)) = self.ended.pop_front() {
                 return Ok(Message::Error(Some(id), failure));
             }
             let message = tokio::select! {
                 biased;
-                () = alarm.notified() => self.check_tokens().map(|()| None)?,
+                () = end_signal.notified() => self.check_tokens().map(|()| None)?,
                 message = self.step() => message?,
             };
             let Some(mut message) = message else { continue };
@@ -305,7 +303,7 @@ impl Watches {
                 } => {
                     self.search.note_message();
                     self.raise_floor(cursor.bookmark);
-                    self.note_answers(json, etags);
+                    self.record_etags(json, etags);
                 }
                 // Skip a duplicate error: the leader and this node may both notice that a token has become invalid.
                 Message::Error(Some(id), _) if !self.watches.contains_key(id) => continue,
@@ -316,8 +314,8 @@ impl Watches {
         }
     }
 
-    /// Records the ETags of a `state` message, and strips the entries in which a new source only confirms an unchanged one.
-    fn note_answers(&mut self, json: &mut Bytes, etags: &[(u64, ETag)]) {
+    /// Records the ETags in a `state` update. Removes the "unchanged" entries that a new source sends after a failover.
+    fn record_etags(&mut self, json: &mut Bytes, etags: &[(u64, ETag)]) {
         let mut known = Vec::new();
         for (id, etag) in etags {
             if let Some(watched) = self.watches.get_mut(id) {
@@ -373,7 +371,7 @@ impl Watches {
                 received = relay.next() => received,
             },
         };
-        received.or_else(|failure| self.source_lost(failure).map(|()| None))
+        received.or_else(|failure| self.on_source_lost(failure).map(|()| None))
     }
 
     fn message_of(&mut self, update: Update) -> Result<Option<Message>, Failure> {
@@ -432,7 +430,7 @@ impl Watches {
     }
 
     async fn find_source(&mut self) -> Result<Option<Message>, Failure> {
-        if self.search.is_for_node {
+        if self.search.serves_relay {
             return Err(local_source_ended());
         }
         let (token_watch, registration) = match (&self.own, self.watches.first_key_value()) {
@@ -442,7 +440,7 @@ impl Watches {
         };
         let spec = || {
             self.token_watch = token_watch;
-            (self.form, registration.credential().for_its_database())
+            (self.form, registration.credential().for_name_lookup())
         };
         match (self.search.next(spec).await, self.token_watch) {
             (Ok(Ok(source)), _) => self.attach(source)?,
@@ -499,7 +497,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Checks the right to a watch and begins it, if the source is this node.
+    /// If this node serves the connection itself, checks the watch's permission and starts it.
     fn run_here(&mut self, id: u64) -> Result<(), Failure> {
         let (Some(AnySource::Here(subscription)), Some(database)) =
             (&mut self.source, self.search.uuid)
@@ -529,10 +527,10 @@ impl Watches {
         }
     }
 
-    fn source_lost(&mut self, failure: Failure) -> Result<(), Failure> {
+    fn on_source_lost(&mut self, failure: Failure) -> Result<(), Failure> {
         self.candidate = None;
         let was_here = matches!(self.source.take(), Some(AnySource::Here(_)));
-        self.search.source_lost(failure, was_here)
+        self.search.on_source_lost(failure, was_here)
     }
 
     fn end(&mut self, id: u64, failure: Failure) {

@@ -92,13 +92,13 @@ impl Consumer {
             None => since == Since::Snapshot,
         };
         if may_be_present {
-            consumer.snapshot_of_present().await.map_err(stop)?;
+            consumer.start_current_snapshot().await.map_err(stop)?;
         }
         Ok(consumer)
     }
 
     /// Starts a snapshot from the local copy. A cursor inside a snapshot of an older state is left to use the history.
-    async fn snapshot_of_present(&mut self) -> Result<(), Failure> {
+    async fn start_current_snapshot(&mut self) -> Result<(), Failure> {
         let (context, selection, cursor) = (&self.context, &self.selection, &mut self.cursor);
         let permit = context.snapshots.take(context.config.wait_max).await?;
         let copy = context.open(selection.database).await?;
@@ -108,7 +108,7 @@ impl Consumer {
         }
         if cursor.bookmark.claimed() == present.view.position() {
             self.catch_up = Some(CatchUp::spawn(context, selection, |task| {
-                task.present_snapshot(present, permit)
+                task.send_current_snapshot(present, permit)
             }));
         }
         Ok(())

@@ -1,12 +1,12 @@
 //! Goes through the history of a database, and shows the states before and after each transaction.
 //!
-//! The replay overlays the written pages on its first state. They are stored in an unnamed temporary file, which has at most one
-//! version of each page and one block of the history. Memory grows with some 30 bytes for each page.
+//! Each state consists of the starting state plus the pages written since. Those pages are stored in an unnamed temporary file, which
+//! has at most one version of each page and one block of the history. Memory grows with some 30 bytes for each page.
 //!
-//! - Each transaction must lead to the checksum of its position, and each page that is read must have its hash.
-//! - The first state may need a snapshot of the live database, which keeps the WAL from starting over. So the caller works in cycles:
+//! - The checksum is verified after each transaction, and the page hash on each read.
+//! - The starting state may hold a snapshot of the live database, which blocks WAL resets. So the caller works in cycles:
 //!   [`Replay::load`], some [`Replay::step`]s on a thread, [`Replay::release`]. Only then may it wait for a consumer.
-//! - If the first state cannot be resumed, the state that the replay has reached takes its place.
+//! - If the starting state cannot be reopened after a release, the state reached so far replaces it.
 //! - After a failure, the replay must be dropped.
 
 #[cfg(test)]
@@ -129,8 +129,8 @@ impl Replay {
         }
     }
 
-    /// Prepares further steps, and makes the state readable. Returns false, and leaves the replay released, if this voter
-    /// has applied no later transaction. It is safe to cancel.
+    /// Loads more history for `step`, and makes the state readable. Cancel-safe. Returns false, holding no snapshot, if this voter
+    /// has applied no later transaction.
     pub async fn load(&mut self) -> Result<bool, Failure> {
         if self.block.is_empty() && self.loaded.is_none() {
             // Release the snapshot first, because the lookup may wait for another node.
@@ -187,7 +187,7 @@ impl Replay {
         self.store.first.release();
     }
 
-    /// Adds a step that the history has no transaction for.
+    /// Queues a synthetic commit for a state change that has no transaction: a new epoch, or a branch's initial state.
     fn queue(&mut self, position: Position, page_count: u32, pages: Vec<(PageNo, Version)>) {
         let commit = Commit {
             position,

@@ -1,7 +1,7 @@
-//! The bookmarks that a socket waits for.
+//! The bookmarks that the local copy must reach before a socket may answer its client.
 //!
-//! A bookmark that the published position has reached in the same epoch needs no check. Any other is checked like a read's bookmark:
-//! a recovery may have lost its state, or the copy may not reach it.
+//! A bookmark is satisfied once the published results are at or after it in the same epoch. Any other bookmark is validated as for an
+//! ordinary read, because a recovery may have lost its state, or the copy may never reach it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::queries::database::WatchedDatabase;
 use crate::queries::table::includes;
 
 /// If the local copy does not reach a bookmark in this time, the socket is forwarded to the leader.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const BOOKMARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pending `reach` requests beyond this number are merged into one, with the newest bookmark.
 const REACHES_MAX: usize = 16;
 
@@ -106,7 +106,7 @@ impl Bookmarks {
                 read: ReadContract::Bookmark(bookmark),
                 freshness: Freshness::Any,
                 on_miss: OnMiss::Error,
-                deadline: WAIT_MAX,
+                deadline: BOOKMARK_TIMEOUT,
             };
             Job::spawn(socket, async move {
                 (bookmark, copies.admit(uuid, contract).await)

@@ -182,7 +182,7 @@ async fn sample(
             (now, found)
         }
     };
-    // Reserve the result's memory, because a client that does not read keeps it alive.
+    // Charge the result to the memory budget, because a stalled client keeps it in memory.
     let bytes = if found.has_run {
         found.answer.bytes()
     } else {

@@ -13,10 +13,10 @@ use super::{EntryId, Table, includes};
 use crate::queries::patch::Patch;
 use crate::queries::query::{Answer, Query};
 
-/// Rows read are charged once each watcher's share reaches this number, because charging wakes the sockets.
-const SHARE_ROWS_MIN: u64 = 1000;
-/// CPU time is charged once each watcher's share reaches this amount.
-const SHARE_TIME_MIN: Duration = Duration::from_micros(100);
+/// Rows read by reruns are billed in batches of at least this many per watcher, because billing wakes the sockets.
+const BILLED_ROWS_MIN: u64 = 1000;
+/// The CPU time of reruns is billed in batches of at least this much per watcher.
+const BILLED_TIME_MIN: Duration = Duration::from_micros(100);
 
 /// One socket's subscription to a table entry.
 pub(crate) struct Watcher {
@@ -90,7 +90,7 @@ impl Table {
             if entry.shown.is_none() {
                 self.due.insert(id);
             }
-            self.count(id);
+            self.update_reservation(id);
         }
         Ok(watcher)
     }
@@ -111,7 +111,7 @@ impl Table {
         };
         entry.rows_read += rows;
         let share = entry.rows_read / entry.watchers.len().max(1) as u64;
-        if share >= SHARE_ROWS_MIN {
+        if share >= BILLED_ROWS_MIN {
             entry.rows_read = 0;
             for watcher in entry.watchers.values() {
                 watcher.rows_read.fetch_add(share, Ordering::Relaxed);
@@ -131,7 +131,7 @@ impl Table {
         };
         entry.cpu_time += time;
         let share = entry.cpu_time.div_f64(entry.watchers.len() as f64);
-        if share >= SHARE_TIME_MIN {
+        if share >= BILLED_TIME_MIN {
             entry.cpu_time = Duration::ZERO;
             let payers = entry.watchers.values().filter_map(|it| it.payer.as_ref());
             payers.for_each(|payer| payer.charge(share));
@@ -160,7 +160,7 @@ impl Table {
         (entry.shown, entry.wants_patch, entry.used) = (None, false, now);
         self.due.remove(&id);
         self.cached.insert((now, id));
-        self.count(id);
+        self.update_reservation(id);
     }
 
     pub(crate) fn shown_at(&self) -> Option<Position> {
@@ -240,7 +240,7 @@ impl Table {
                 .is_none_or(|old| old.answer.body.etag != etag)
             {
                 sockets.extend(entry.watchers.values().map(|it| Arc::clone(&it.socket)));
-                self.count(id);
+                self.update_reservation(id);
             }
         }
         self.shown_at = Some(view);

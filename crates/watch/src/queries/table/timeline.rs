@@ -1,7 +1,7 @@
 //! Tracks a local copy's positions and written pages since its last *jump*, a change of state without transactions.
 //!
 //! A write may occur between opening a query's view and caching its answer. So while a query runs, the timeline records when each
-//! page was last written. If that record is incomplete, the answer is valid only at the position that it read.
+//! page was last written. If some writes went untracked, the answer is cached only for the position that it read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The socket of an end user. It watches named statements, and takes neither SQL nor streams of changes.
+//! The WebSocket of an app's end user. It allows only live queries on the app's named statements.
 //!
-//! No background task rechecks users' tokens. The socket has a timer for the expiry, and checks its token and its database before
-//! each message. So nothing is sent after a key was withdrawn or the database suspended, and the socket ends by the next heartbeat.
+//! Each socket rechecks its own token: when the token expires, and before sending each message. If the signing key is withdrawn or
+//! the database is suspended, no more data is sent, and the socket closes by the next heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,17 +32,21 @@ use crate::api::{LiveGateway, Shared};
 use crate::apps::{UserRequest, failure, subscription};
 use crate::watch::live::watches::Watches;
 use crate::watch::message::Message;
-use crate::watch::response::stay_open;
+use crate::watch::response::mark_long_lived;
 use crate::watch::tokens::check_restrictions;
 
-/// The approximate CPU time of a message and of a signature check. They are charged, so that flooding closes the socket.
+/// Estimated CPU time per message and per signature check. It counts against the user's limit, which stops floods.
 const MESSAGE_TIME: Duration = Duration::from_micros(50);
 const SIGNATURE_TIME: Duration = Duration::from_micros(200);
 /// The token's expiry is rechecked at least this often, because the wall clock may have changed.
 const TIMER_MAX: Duration = Duration::from_secs(3600);
 
 /// Opens the socket. A browser sends its token in the first message, and another node in the header.
-pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) -> Response {
+pub(crate) async fn open_user_socket(
+    gateway: Shared,
+    path: NamePath,
+    request: Request,
+) -> Response {
     let (mut head, _) = request.into_parts();
     let upgrade = Upgrade::of(&mut head)
         .await
@@ -63,7 +67,7 @@ pub(crate) async fn of_app(gateway: Shared, path: NamePath, request: Request) ->
                 .metrics
                 .begin(Route::Live)
                 .answered(response.status().as_u16());
-            return Ok(gateway.with_served_by(stay_open(response, permit, None)));
+            return Ok(gateway.with_served_by(mark_long_lived(response, permit, None)));
         }
         let visit = UserRequest::begin(&gateway, &app.name, &head).await?;
         Ok(with_token(&gateway, &visit, &head, upgrade).await)
@@ -91,7 +95,7 @@ async fn with_token(
         }
         let (database, app) = (watches.search.uuid, Arc::clone(&visit.user.app));
         let greeting = claims_if_asked(&app, head);
-        Ok(stay_open(
+        Ok(mark_long_lived(
             super::upgrade(upgrade, watches, credential.clone(), Some(app), greeting),
             permit,
             database,
@@ -260,7 +264,7 @@ impl Connection {
 
     pub(super) fn failure_for_client(&self, failure: Failure) -> Failure {
         match self.app {
-            Some(_) => failure::for_user(&self.watches.search.gateway, failure),
+            Some(_) => failure::redact(&self.watches.search.gateway, failure),
             None => failure,
         }
     }
