@@ -30,6 +30,28 @@ pub struct ClockStep {
 }
 
 impl ClockStep {
+    /// The end of an open step. It is the largest integer that SQLite can read from JSON.
+    const OPEN_MS: u64 = i64::MAX.unsigned_abs();
+
+    /// Returns an *open* step: a leader's time may be behind since `since_ms`, and the right time is not known yet.
+    pub fn open(since_ms: u64) -> Self {
+        Self::behind(since_ms, Self::OPEN_MS)
+    }
+
+    /// Returns the step for a time that was behind by an unknown amount, from `since_ms` until `to_ms`.
+    pub fn behind(since_ms: u64, to_ms: u64) -> Self {
+        Self {
+            since_ms,
+            from_ms: to_ms.saturating_sub(1),
+            to_ms,
+        }
+    }
+
+    /// Whether this step was made by [`Self::open`].
+    pub fn is_open(&self) -> bool {
+        self.to_ms == Self::OPEN_MS
+    }
+
     /// Returns the range of timestamps whose transactions may really have run either before or after `time_ms`.
     pub fn doubtful_times(&self, time_ms: u64) -> Option<RangeInclusive<u64>> {
         let (first_ms, last_ms) = match self.from_ms.checked_sub(self.to_ms) {

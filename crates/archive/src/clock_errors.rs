@@ -21,8 +21,8 @@ const CLOCK_FAULT_MS_MAX: u64 = 24 * 3_600_000;
 #[derive(derive_more::Debug)]
 #[debug("RecordedTimes")]
 pub struct RecordedTimes<F> {
-    /// The time at which the history begins.
-    pub first_ms: u64,
+    /// The time at which each segment of the history begins, oldest first.
+    pub starts_ms: Vec<u64>,
     /// The time of each block's last transaction, oldest first.
     pub block_ends_ms: Vec<u64>,
     /// Reads the times of all transactions in the block with this index.
@@ -45,6 +45,21 @@ impl<F> RecordedTimes<F> {
             if first_ms.is_some_and(|ms| doubtful.contains(&ms)) {
                 return Ok(true);
             }
+        }
+        // A timestamp never decreases. So a transaction that ran while the clock was behind may have the timestamp of its predecessor,
+        // although it ran as late as the end of the step.
+        let skips_time =
+            |it: &ClockStep| (it.from_ms..it.to_ms).contains(&time_ms) && !is_undone(it, steps);
+        if let Some(from_ms) = steps
+            .iter()
+            .filter(|it| skips_time(it))
+            .map(|it| it.from_ms)
+            .min()
+            && self
+                .repeated_timestamp_at(time_ms)?
+                .is_some_and(|ms| ms > from_ms)
+        {
+            return Ok(true);
         }
         let (ends, future_ms) = (&self.block_ends_ms, now_ms.saturating_add(TOLERANCE_MS));
         if time_ms > future_ms && steps.iter().any(|it| it.from_ms > future_ms) {
@@ -91,6 +106,21 @@ impl<F> RecordedTimes<F> {
         Ok(times.into_iter().flatten().find(|ms| *ms > time_ms))
     }
 
+    /// Returns the timestamp of the last transaction up to `time_ms`, if the state before that transaction has the same one.
+    fn repeated_timestamp_at<E>(&self, time_ms: u64) -> Result<Option<u64>, E>
+    where
+        F: Fn(usize) -> Result<Vec<u64>, E>,
+    {
+        let next = self.block_ends_ms.partition_point(|ms| *ms <= time_ms);
+        let mut times = Vec::new();
+        for index in next.saturating_sub(2)..self.block_ends_ms.len().min(next + 1) {
+            times.extend((self.read_block)(index)?);
+        }
+        let mut newest_first = times.into_iter().rev().filter(|ms| *ms <= time_ms);
+        let last_ms = newest_first.next();
+        Ok(last_ms.filter(|ms| newest_first.next() == Some(*ms) || self.starts_ms.contains(ms)))
+    }
+
     /// Returns the timestamp before the earliest pause in writes that may really be a forward clock jump.
     fn jump_before<E>(&self, stuck_ms: u64) -> Result<u64, E>
     where
@@ -99,7 +129,7 @@ impl<F> RecordedTimes<F> {
         let may_be_jump = |from_ms: u64, to_ms: u64| {
             stuck_ms.saturating_sub(to_ms) <= to_ms.saturating_sub(from_ms).min(CLOCK_FAULT_MS_MAX)
         };
-        let mut before_ms = self.first_ms;
+        let mut before_ms = self.starts_ms.first().copied().unwrap_or(0);
         for (index, end_ms) in self.block_ends_ms.iter().enumerate() {
             if may_be_jump(before_ms, *end_ms) {
                 for next_ms in (self.read_block)(index)? {
@@ -115,6 +145,15 @@ impl<F> RecordedTimes<F> {
     }
 }
 
+/// Whether a later step went back by about as much as `forward` went ahead. Then the clock was right before `forward`.
+fn is_undone(forward: &ClockStep, steps: &[ClockStep]) -> bool {
+    let size_ms = forward.to_ms - forward.from_ms;
+    steps.iter().any(|back| {
+        back.from_ms >= forward.to_ms
+            && back.from_ms.saturating_sub(back.to_ms).abs_diff(size_ms) <= size_ms / 10
+    })
+}
+
 impl History {
     /// Whether [`History::at_time`] may name a wrong state, because a clock was wrong.
     pub fn is_doubtful_at(
@@ -127,7 +166,7 @@ impl History {
         let blocks =
             Vec::from_iter(segments.flat_map(|it| it.blocks.iter().map(move |block| (it, block))));
         let times = RecordedTimes {
-            first_ms: self.segments.first().map_or(0, |it| it.start.clock_ms),
+            starts_ms: self.segments.iter().map(|it| it.start.clock_ms).collect(),
             block_ends_ms: blocks.iter().map(|(_, it)| it.header.clock_ms).collect(),
             read_block: |index: usize| {
                 let (segment, block) = blocks[index];
@@ -147,7 +186,7 @@ mod tests {
     fn doubtful(blocks: &[&[u64]], steps: &[[u64; 3]], now: u64) -> Option<(u64, u64)> {
         let ms = |minutes: u64| minutes * 60_000;
         let times = RecordedTimes {
-            first_ms: 0,
+            starts_ms: vec![0],
             block_ends_ms: blocks.iter().map(|it| ms(it[it.len() - 1])).collect(),
             read_block: |index: usize| {
                 Ok::<_, ()>(Vec::from_iter(blocks[index].iter().copied().map(ms)))
@@ -184,7 +223,7 @@ mod tests {
     #[test]
     fn a_future_time_is_doubtful_only_if_the_clock_was_set_back() {
         let times = RecordedTimes {
-            first_ms: 0,
+            starts_ms: vec![0],
             block_ends_ms: vec![50_000],
             read_block: |_: usize| Ok::<_, ()>(vec![40_000, 50_000]),
         };
@@ -196,6 +235,21 @@ mod tests {
             to_ms: 30_000,
         };
         assert_eq!(times.are_doubtful_at(70_000, &[back], 60_000), Ok(true));
+    }
+
+    #[test]
+    fn a_write_under_a_late_clock_is_found_by_the_timestamp_that_it_inherits() {
+        let (forward, back) = ([10, 12, 300], [300, 305, 17]);
+        assert_eq!(
+            doubtful(&[&[1, 20, 20, 301]], &[forward], 500),
+            Some((20, 299))
+        );
+        assert_eq!(
+            doubtful(&[&[1, 20], &[20], &[301]], &[forward], 500),
+            Some((20, 299))
+        );
+        assert_eq!(doubtful(&[&[1, 20, 301]], &[forward], 500), None);
+        assert_eq!(doubtful(&[&[1, 20, 20]], &[forward, back], 500), None);
     }
 
     #[test]

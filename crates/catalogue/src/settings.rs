@@ -194,13 +194,18 @@ pub fn restrict(database: LocalId, edit: &EditDatabase) -> [Statement; 2] {
 pub fn record_clock_steps(steps: &[ClockStep], horizon_ms: u64) -> Vec<Statement> {
     let mut statements = vec![statement(PRUNE_STEPS, [integer(horizon_ms)])];
     statements.extend(steps.iter().map(|step| {
-        let key = format!(
-            "{CLOCK_STEP}{}-{}-{}",
-            step.since_ms, step.from_ms, step.to_ms
-        );
+        let key = format!("{CLOCK_STEP}{}", clock_step_name(step));
         statement(SET_SETTING, [text(key), text(serde_json::json!(step))])
     }));
     statements
+}
+
+pub fn remove_clock_step(step: &ClockStep) -> Statement {
+    remove_setting(CLOCK_STEP, clock_step_name(step))
+}
+
+fn clock_step_name(step: &ClockStep) -> String {
+    format!("{}-{}-{}", step.since_ms, step.from_ms, step.to_ms)
 }
 
 /// Returns the statements that record where the epochs of restored databases ended.

@@ -141,7 +141,7 @@ impl SourceSet<'_> {
             .unwrap_or_else(|| SystemClock.unix_ms());
         let is_doubtful = found.evidence.histories.iter().any(|(_, history)| {
             let times = RecordedTimes {
-                first_ms: history.starts.first().map_or(0, |it| it.clock_ms),
+                starts_ms: history.starts.iter().map(|it| it.clock_ms).collect(),
                 block_ends_ms: history.blocks.iter().map(|it| it.header.clock_ms).collect(),
                 read_block: |index: usize| {
                     let block = &history.blocks[index];

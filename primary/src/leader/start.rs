@@ -36,6 +36,7 @@ impl LeaderResources {
         self.membership.prepare_clock_to_lead().await;
         let resources = self;
         Leader { resources, term }.prepare().await?;
+        self.membership.record_clock_steps(term).await;
         self.tracker.serving.send_if_modified(|serving| {
             let begins = !self.membership.is_retiring() && self.cluster.check_in_cluster().is_ok();
             if begins {

@@ -2,13 +2,18 @@
 //!
 //! Members probe each other regularly. Each response has the member's clock readings, and any clock jumps (*steps*) not yet saved in
 //! the catalogue. The leader saves those, including the jumps of earlier leaders.
+//!
+//! After a restart of the whole cell, a voter may have to lead before enough clocks agree. If it then dies, no other voter knows which
+//! time it used. So it commits an [open step](ClockStep::open) before it serves, and the first leader with a reliable time closes that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_catalogue::settings;
 use tidemark_host::{ClockSample, ClockState};
+use tidemark_protocol::Term;
 use tidemark_protocol::cell::CellIntroduction;
+use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::env::Clock as _;
 use tokio::time::sleep;
 
@@ -72,7 +77,9 @@ impl Membership {
     pub(super) async fn persist_clock_loop(self: Arc<Self>) {
         loop {
             self.store_clock().await;
-            self.record_clock_steps().await;
+            if let Some(term) = self.tracker.term() {
+                self.record_clock_steps(term).await;
+            }
             sleep(CHECK_EVERY).await;
         }
     }
@@ -97,19 +104,35 @@ impl Membership {
         }
     }
 
-    async fn record_clock_steps(&self) {
-        let steps = self
-            .catalogue
-            .get()
-            .map(|it| self.clock.unrecorded_steps(it.clock_steps()));
-        let Some((steps, term)) = steps.filter(|it| !it.is_empty()).zip(self.tracker.term()) else {
+    /// Saves new clock steps in the catalogue, and opens or closes a step for a time that is in doubt.
+    pub(crate) async fn record_clock_steps(&self, term: Term) {
+        let mut own_open = self.open_clock_step.lock().await;
+        let Some(recorded) = self.catalogue.get().map(|it| it.clock_steps().to_vec()) else {
             return;
         };
+        // The doubt is read first. If it has ended, the clock has the step that ended it.
+        let (is_in_doubt, now_ms) = (self.clock.is_in_doubt(), self.clock.unix_ms());
+        let mut steps = self.clock.unrecorded_steps(&recorded);
+        let mut statements = Vec::new();
+        if !is_in_doubt {
+            for open in recorded.iter().filter(|it| it.is_open()) {
+                statements.push(settings::remove_clock_step(open));
+                // This voter's clock reports its own correction exactly, if it needed one.
+                steps.extend(
+                    (Some(*open) != *own_open).then(|| ClockStep::behind(open.since_ms, now_ms)),
+                );
+            }
+        } else if !self.clock.is_confirmed() && own_open.is_none_or(|it| !recorded.contains(&it)) {
+            steps.push(*own_open.get_or_insert(ClockStep::open(now_ms)));
+        }
+        if steps.is_empty() && statements.is_empty() {
+            return;
+        }
         // Keep clock jumps beyond the retention, because histories and backups keep states somewhat longer than required.
         let kept = self.config.history.saturating_add(crate::config::HISTORY);
         let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
         let horizon_ms = self.clock.expiry_ms().saturating_sub(kept_ms);
-        let statements = settings::record_clock_steps(&steps, horizon_ms);
+        statements.extend(settings::record_clock_steps(&steps, horizon_ms));
         if let Err(error) = self.write_catalogue(statements, term).await {
             tracing::debug!(%error, "a step of the time is not on record yet");
         }

@@ -40,6 +40,7 @@ use tidemark_host::{ClockState, Environment, SteadyClock, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
+use tidemark_protocol::clock::ClockStep;
 use tokio::sync::{Mutex, RwLock, watch};
 
 use self::peers::Peers;
@@ -65,6 +66,8 @@ pub(crate) struct Membership {
     clock: Arc<SteadyClock>,
     /// The clock state last written to the clock file. The lock is held while the file is written.
     stored_clock: Mutex<ClockState>,
+    /// The open step that this process has written to the catalogue, if it has led while its time was in doubt.
+    open_clock_step: Mutex<Option<ClockStep>>,
     peers: Peers,
     /// Held while the membership changes.
     change: Mutex<()>,
@@ -96,6 +99,7 @@ impl Membership {
             catalogue,
             clock,
             stored_clock: Mutex::default(),
+            open_clock_step: Mutex::default(),
             change: Mutex::default(),
             probed: parking_lot::Mutex::default(),
             placement: RwLock::default(),

@@ -199,7 +199,7 @@ impl Target<'_> {
 pub struct CreateDatabase {
     /// The new database's name.
     pub name: String,
-    /// Where the client would like the primary. It is only recorded.
+    /// The region in which the client would like the database to take its writes.
     pub primary_location_hint: Option<String>,
     /// The jurisdiction that the data must stay in.
     pub jurisdiction: Option<String>,

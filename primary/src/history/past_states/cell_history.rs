@@ -25,7 +25,9 @@ impl PastStates {
     }
 
     fn check_clock(&self) -> Result<(), Failure> {
-        if !self.clock.is_in_doubt() {
+        let has_open_step = (self.catalogue.get())
+            .is_some_and(|it| it.clock_steps().iter().any(ClockStep::is_open));
+        if !self.clock.is_in_doubt() && !has_open_step {
             return Ok(());
         }
         let text = "no time can name a state now, because the wall clocks of the cell's voters have jumped or disagree: \

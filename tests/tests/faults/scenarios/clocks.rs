@@ -221,6 +221,49 @@ async fn times_that_a_wrong_clock_has_confused_are_refused() {
     }
 }
 
+/// Two voters cannot tell which of their clocks is wrong. The leader dies before the third voter decides that.
+#[tokio::test(flavor = "multi_thread")]
+async fn times_are_refused_if_a_leader_started_behind_and_never_came_back() {
+    let clocks = Clocks::new(node_program());
+    let mut cell = cell_with_table(&clocks, 3).await;
+    let early = time_between_writes().await;
+    // Voter 1 misses a write, so it cannot win an election against voter 0.
+    cell.voters[1].kill();
+    write(&cell, 0, 1, "before").await;
+    cell.voters[2].kill();
+    cell.voters[0].stop().await;
+    // The outage must be longer than the restart takes.
+    let outage_ms = SystemClock.unix_ms() + 8000;
+    let has_passed = async || (SystemClock.unix_ms() > outage_ms).then_some(());
+    wait::soon("the outage has passed", has_passed).await;
+    Clocks::set(&cell.voters[0], -HOURS_S);
+    cell.voters[1].start();
+    cell.voters[0].start();
+    write(&cell, 0, 2, "behind").await;
+    cell.voters[0].kill();
+    cell.voters[2].start();
+
+    let leader = cell.successor(0).await;
+    let node = &cell.voters[leader];
+    let in_outage = read_at(node, &outage_ms.to_string()).await;
+    let is_refused = in_outage.text.contains("cannot be told");
+    assert!(
+        is_refused || in_outage.rows().len() == 1,
+        "{}",
+        in_outage.text
+    );
+    let late = time_between_writes().await;
+    for (time, rows) in [(early, 0), (late, 2)] {
+        let read = read_at(node, &time).await;
+        assert_eq!(
+            (read.status, read.rows().len()),
+            (200, rows),
+            "{}",
+            read.text
+        );
+    }
+}
+
 async fn cell_with_table(clocks: &Clocks, voters: usize) -> Cell {
     let layout = Layout {
         voters,
