@@ -189,7 +189,7 @@ impl ClientBuilder {
 
     /// Builds a client of the first node alone. Each request may take `timeout`.
     ///
-    /// This client ignores the proxy variables of the environment. It follows a redirect only if it has no token.
+    /// This client ignores the proxy variables of the environment. It follows redirects, without its token if the host changes.
     pub fn build_for_node(self, timeout: Duration) -> Result<NodeClient, Error> {
         let client = self.build_with(Route::ToNode)?;
         let url = client.nodes().preferred().to_string();

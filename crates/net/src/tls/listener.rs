@@ -37,7 +37,7 @@ pub struct TlsListener {
 
 impl TlsListener {
     /// Serves `certificate` on `listener`. With `client_trust`, clients are asked for a certificate of these authorities. A
-    /// client without one is still served, and [`ConnectionInfo::certified`] reports that.
+    /// client without one is still served, and [`ConnectionInfo::check_certificate`] reports that.
     pub fn new(
         listener: TcpListener,
         certificate: &Certificate,
