@@ -149,7 +149,7 @@ impl<F> RecordedTimes<F> {
 fn is_undone(forward: &ClockStep, steps: &[ClockStep]) -> bool {
     let size_ms = forward.to_ms - forward.from_ms;
     steps.iter().any(|back| {
-        back.from_ms >= forward.to_ms
+        (back.since_ms.saturating_sub(size_ms / 10)..=back.from_ms).contains(&forward.to_ms)
             && back.from_ms.saturating_sub(back.to_ms).abs_diff(size_ms) <= size_ms / 10
     })
 }

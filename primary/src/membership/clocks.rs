@@ -7,13 +7,14 @@
 //! time it used. So it commits an [open step](ClockStep::open) before it serves, and the first leader with a reliable time closes that.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidemark_catalogue::settings;
 use tidemark_host::{ClockSample, ClockState};
 use tidemark_protocol::Term;
 use tidemark_protocol::cell::CellIntroduction;
-use tidemark_protocol::clock::ClockStep;
+use tidemark_protocol::clock::{ClockStep, TOLERANCE_MS};
 use tidemark_protocol::env::Clock as _;
 use tokio::time::sleep;
 
@@ -31,6 +32,13 @@ impl Membership {
         let votes = |node| members.iter().any(|it| it.voter && it.node == node);
         let is_voter = votes(self.config.node);
         let voters = members.iter().filter(|it| it.voter).count();
+        if !answers.is_empty() {
+            let has_older = answers
+                .iter()
+                .any(|(it, _)| votes(it.node) && it.clock.is_none());
+            self.has_voter_without_clock
+                .store(has_older, Ordering::Relaxed);
+        }
         let mut samples = Vec::new();
         for (answer, answered_ms) in answers.iter().filter(|(it, _)| !is_voter || votes(it.node)) {
             let Some(reading) = answer.clock.clone() else {
@@ -104,17 +112,26 @@ impl Membership {
         }
     }
 
-    /// Saves new clock steps in the catalogue, and opens or closes a step for a time that is in doubt.
+    /// Saves new clock steps in the catalogue, and opens or closes a step for a time that is not confirmed.
     pub(crate) async fn record_clock_steps(&self, term: Term) {
         let mut own_open = self.open_clock_step.lock().await;
         let Some(recorded) = self.catalogue.get().map(|it| it.clock_steps().to_vec()) else {
             return;
         };
-        // The doubt is read first. If it has ended, the clock has the step that ended it.
+        // Read the clock's status before its steps. If the time has just been confirmed, the steps then include its correction.
+        let awaits_confirmation =
+            !self.clock.is_confirmed() && !self.has_voter_without_clock.load(Ordering::Relaxed);
         let (is_in_doubt, now_ms) = (self.clock.is_in_doubt(), self.clock.unix_ms());
         let mut steps = self.clock.unrecorded_steps(&recorded);
         let mut statements = Vec::new();
-        if !is_in_doubt {
+        if awaits_confirmation {
+            if own_open
+                .is_none_or(|it| !recorded.contains(&it) || now_ms + TOLERANCE_MS < it.since_ms)
+            {
+                let since_ms = own_open.map_or(now_ms, |it| it.since_ms.min(now_ms));
+                steps.push(*own_open.insert(ClockStep::open(since_ms)));
+            }
+        } else if !is_in_doubt {
             for open in recorded.iter().filter(|it| it.is_open()) {
                 statements.push(settings::remove_clock_step(open));
                 // This voter's clock reports its own correction exactly, if it needed one.
@@ -122,8 +139,6 @@ impl Membership {
                     (Some(*open) != *own_open).then(|| ClockStep::behind(open.since_ms, now_ms)),
                 );
             }
-        } else if !self.clock.is_confirmed() && own_open.is_none_or(|it| !recorded.contains(&it)) {
-            steps.push(*own_open.get_or_insert(ClockStep::open(now_ms)));
         }
         if steps.is_empty() && statements.is_empty() {
             return;

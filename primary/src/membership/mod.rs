@@ -66,8 +66,10 @@ pub(crate) struct Membership {
     clock: Arc<SteadyClock>,
     /// The clock state last written to the clock file. The lock is held while the file is written.
     stored_clock: Mutex<ClockState>,
-    /// The open step that this process has written to the catalogue, if it has led while its time was in doubt.
+    /// The open step that this process has written to the catalogue, if it has led before its time was confirmed.
     open_clock_step: Mutex<Option<ClockStep>>,
+    /// Whether a voter runs a release before 0.4.0, which reports no clock. This voter's time may then never be confirmed.
+    has_voter_without_clock: AtomicBool,
     peers: Peers,
     /// Held while the membership changes.
     change: Mutex<()>,
@@ -100,6 +102,7 @@ impl Membership {
             clock,
             stored_clock: Mutex::default(),
             open_clock_step: Mutex::default(),
+            has_voter_without_clock: AtomicBool::default(),
             change: Mutex::default(),
             probed: parking_lot::Mutex::default(),
             placement: RwLock::default(),
