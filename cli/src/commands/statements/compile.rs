@@ -1,5 +1,7 @@
 //! Compiles a named statement with SQLite, to find its errors, its result columns and its full table scans.
 
+use std::collections::BTreeSet;
+
 use tidemark_apps::{Definition, ValueType};
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
@@ -62,6 +64,9 @@ pub(super) fn compile(
                 warnings.push((step.line, format!("always fails its require if it runs the trigger {name}, because a view changes no row")));
             }
         }
+        for word in double_quoted_strings(schema, &step.sql) {
+            warnings.push((step.line, format!("takes {word} for a string, because it names no column: check its spelling, or use single quotes")));
+        }
         let plan = schema
             .query_strings(&format!("EXPLAIN QUERY PLAN {}", step.sql))
             .map_err(failed)?;
@@ -108,6 +113,23 @@ pub(super) fn compile(
         (column.kind, column.may_be_null) = (Some(declared.kind), declared.is_optional);
     }
     Ok(Compiled { columns, warnings })
+}
+
+/// Returns the double-quoted words that SQLite takes for strings in a statement that compiles.
+fn double_quoted_strings<'s>(schema: &mut LocalSchema, sql: &'s str) -> BTreeSet<&'s str> {
+    let mut words = BTreeSet::from_iter(
+        tokens(sql)
+            .map(|it| it.text)
+            .filter(|it| it.starts_with('"')),
+    );
+    // A word in backticks is always a name, so the statement no longer compiles if the word was a string.
+    words.retain(|word| {
+        let name = format!("`{}`", unquoted(word).replace('`', "``"));
+        schema
+            .run(&sql.replace(word, &name), &mut Columns::default())
+            .is_err()
+    });
+    words
 }
 
 fn has_words(definition: &str, one: &str, next: &str) -> bool {

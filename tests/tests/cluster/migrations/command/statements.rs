@@ -40,6 +40,13 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
         assert!(printed.contains(said), "{printed}");
     }
 
+    write(&MINE.replace("author = $sub", r#""author" = $sub AND "bdy" <> ''"#));
+    let printed = project.ok("statements check").await;
+    assert!(
+        printed.contains(r#"line 2: mine takes "bdy" for a string"#) && !printed.contains("author"),
+        "{printed}"
+    );
+
     write(&format!("\u{feff}{}", MINE.replace('\n', "\r\n")));
     let printed = project.ok("statements check --types src/api.ts").await;
     assert!(
