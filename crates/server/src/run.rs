@@ -107,12 +107,6 @@ pub fn run_in(
             data = %config.data.display(),
             "starting"
         );
-        if tidemark_engine::caches_share_a_lock() {
-            tracing::warn!(
-                "in this build all reads share one lock, which slows them on many cores; \
-                 build inside the checkout, or with LIBSQLITE3_FLAGS=-USQLITE_ENABLE_MEMORY_MANAGEMENT"
-            );
-        }
         directory.wait_for_space_until(stop.clone());
         let follow_keys = async {
             match &directory.encryption {

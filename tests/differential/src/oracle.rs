@@ -1,4 +1,4 @@
-//! The oracle: a database file and plain libSQL connections, through the makers' own crate.
+//! The oracle: a database file and plain libSQL connections, through rusqlite.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,6 +8,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, params_from_iter};
 use tempfile::TempDir;
+// This links the library that rusqlite calls.
+use tidemark_libsql as _;
 
 use crate::program::{Statement, Value};
 
@@ -201,7 +203,7 @@ fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Err
         return Ok(Answer::default());
     }
     let counters = || -> Result<(i64, i64), Error> {
-        let mut query = connection.prepare_cached("SELECT changes(), total_changes()")?;
+        let mut query = connection.prepare("SELECT changes(), total_changes()")?;
         query.query_row([], |row| Ok((row.get(0)?, row.get(1)?)))
     };
     let before = statement.changes_rows().then(counters).transpose()?;
@@ -214,7 +216,7 @@ fn execute(connection: &Connection, statement: &Statement) -> Result<Answer, Err
     }
     drop(rows);
     // The first step compiles the statement again if the schema has changed, so the names come last.
-    let names = prepared.column_names().into_iter();
+    let names = prepared.column_names();
     answer.columns = names.map(str::to_owned).collect();
     if let Some((_, before)) = before {
         let (changes, total) = counters()?;
@@ -230,15 +232,22 @@ fn value(value: ValueRef<'_>) -> Value {
     match value {
         // JSON cannot carry anything but Unicode.
         ValueRef::Text(bytes) => Value::Text(String::from_utf8_lossy(bytes).into_owned()),
-        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => {
-            value.into()
-        }
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(integer) => Value::Integer(integer),
+        ValueRef::Real(real) => Value::Real(real),
+        ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let extended = error.sqlite_error().map_or(1, |error| error.extended_code);
+        // rusqlite would add the statement and an offset to libSQL's message.
+        if let Error::SqlInputError { error, msg, .. } = error {
+            return Error::SqliteFailure(error, Some(msg)).into();
+        }
+        let extended = error
+            .sqlite_error()
+            .map_or(1, |error| error.extended_code.get());
         let name = |names: &'static str, number: i32| {
             let index = usize::try_from(number - 1).ok()?;
             names.split(' ').nth(index)

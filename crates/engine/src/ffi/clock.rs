@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ffi::c_int;
 use std::sync::OnceLock;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 type Clock = unsafe extern "C" fn(*mut c::sqlite3_vfs, *mut c::sqlite3_int64) -> c_int;
 

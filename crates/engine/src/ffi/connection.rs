@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use libsql_ffi as c;
 use tidemark_host::budget::{Budget, Holder, Reservation};
+use tidemark_libsql as c;
 
 use super::inner_wal::InnerWal;
 use super::result_code::Code;
@@ -37,7 +37,6 @@ use crate::sql::authorizer::{
 use crate::sql::regexp::pattern::Patterns;
 use crate::sql::{Vacuum, deletes_node};
 
-pub use self::memory::caches_share_a_lock;
 pub(super) use self::memory::initialize;
 pub(crate) use self::memory_limit::{
     FunctionMemory, NoMemory, refusal, refuse, take_memory_growth,

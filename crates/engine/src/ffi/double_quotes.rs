@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 /// The prefix of SQLite's log message.
 const MESSAGE: &str = "double-quoted string literal: \"";

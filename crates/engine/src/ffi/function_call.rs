@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{ptr, slice};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::Value;
 
 use super::result_code::Code;
@@ -223,7 +223,7 @@ impl Call<'_> {
     }
 
     fn finish(&self, result: Result<Outcome, Failure>) {
-        let (context, copied) = (self.context, c::SQLITE_TRANSIENT());
+        let (context, copied) = (self.context, c::sqlite_transient());
         // SAFETY: context and values live during the call, and SQLite copies what it is given.
         unsafe {
             let give_text = |text: &[u8]| {

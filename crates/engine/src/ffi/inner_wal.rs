@@ -4,8 +4,8 @@ use std::ffi::{CStr, c_int};
 use std::ptr;
 use std::time::{Duration, Instant};
 
-use libsql_ffi as c;
 use tidemark_host::DiskFile;
+use tidemark_libsql as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::result_code::Code;

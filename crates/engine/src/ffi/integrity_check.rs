@@ -3,7 +3,7 @@
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use tidemark_host::DiskPath;
 

@@ -6,7 +6,7 @@
 
 use std::ffi::CString;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::Value;
 
 use super::function_call::{Call, Failure, Function, Outcome};

@@ -5,7 +5,7 @@
 use std::ffi::{CStr, c_int, c_void};
 use std::{ptr, slice};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::result_code::Code;
 use super::{function_call, regexp, text_functions, uuids, writable_schema};

@@ -1,6 +1,6 @@
 //! Everything unsafe: SQLite's C interface, wrapped thinly in safe types.
 //!
-//! `libsql_ffi` has the generated bindings. The rest of the engine uses these wrappers, and never handles a raw pointer.
+//! `tidemark_libsql` has the generated bindings. The rest of the engine uses these wrappers, and never handles a raw pointer.
 //!
 //! Rules that hold for the whole module:
 //!
@@ -38,7 +38,6 @@ mod write_hook;
 
 pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
-pub use connection::caches_share_a_lock;
 pub(crate) use connection::{
     Block, Connection, FunctionMemory, NoMemory, Setup, StopReason, refusal, refuse,
     take_memory_growth,
@@ -88,7 +87,7 @@ mod tests {
                 let ours = tidemark_protocol::sql::is_complete(&sql);
                 let sql = CString::new(sql).expect("no zero");
                 // SAFETY: the text ends with a zero, and is only read.
-                let theirs = unsafe { libsql_ffi::sqlite3_complete(sql.as_ptr()) };
+                let theirs = unsafe { tidemark_libsql::sqlite3_complete(sql.as_ptr()) };
                 assert_eq!(ours, theirs == 1, "{sql:?}");
             }
         }

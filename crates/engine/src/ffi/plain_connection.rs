@@ -4,7 +4,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::connection::initialize;
 use super::math;

@@ -1,6 +1,6 @@
 //! SQLite's result codes, with their names.
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 /// An extended result code of SQLite that is not success.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use std::ffi::CStr;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::plain_connection::PlainConnection;
 use super::result_code::Code;

@@ -4,7 +4,7 @@ use std::ffi::{CStr, c_char, c_int, c_uchar};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Value, ValueRef};
 
@@ -148,7 +148,7 @@ impl Prepared {
                     index,
                     text.as_ptr().cast(),
                     text.len() as u64,
-                    c::SQLITE_STATIC(),
+                    c::SQLITE_STATIC,
                     UTF8,
                 ),
                 // An empty slice has a non-null pointer, so SQLite binds an empty blob and not NULL.
@@ -157,7 +157,7 @@ impl Prepared {
                     index,
                     bytes.as_ptr().cast(),
                     bytes.len() as u64,
-                    c::SQLITE_STATIC(),
+                    c::SQLITE_STATIC,
                 ),
             }
         })

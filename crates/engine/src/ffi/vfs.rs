@@ -13,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::Arc;
 
-use libsql_ffi as c;
 use rustix::io::Errno;
 use tidemark_host::{DiskPath, Mode};
+use tidemark_libsql as c;
 
 pub(super) use self::file::open_again;
 use self::file::{Kind, VfsFile};

@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::{Arc, Mutex};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::inner_wal::{InnerWal, SYNC_NORMAL};

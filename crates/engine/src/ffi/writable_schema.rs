@@ -6,7 +6,7 @@
 use std::ffi::{CString, c_int};
 use std::ptr;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::connection::Connection;
 use super::result_code::Code;

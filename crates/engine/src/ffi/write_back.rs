@@ -8,7 +8,7 @@
 use std::io;
 use std::ops::Range;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use tidemark_host::DiskFile;
 

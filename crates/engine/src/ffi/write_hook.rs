@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::result_code::Code;
 

@@ -59,9 +59,9 @@ impl Owner {
         }
         fail_point!("engine-before-checkpoint");
         let mode = match mode {
-            CheckpointMode::Passive => libsql_ffi::SQLITE_CHECKPOINT_PASSIVE,
-            CheckpointMode::Restart => libsql_ffi::SQLITE_CHECKPOINT_RESTART,
-            CheckpointMode::Truncate => libsql_ffi::SQLITE_CHECKPOINT_TRUNCATE,
+            CheckpointMode::Passive => tidemark_libsql::SQLITE_CHECKPOINT_PASSIVE,
+            CheckpointMode::Restart => tidemark_libsql::SQLITE_CHECKPOINT_RESTART,
+            CheckpointMode::Truncate => tidemark_libsql::SQLITE_CHECKPOINT_TRUNCATE,
         };
         // A truncating checkpoint changes the WAL's salt. The guard covers the time until the new salt's position is published.
         let changing_wal = self.shared.begin_wal_change();

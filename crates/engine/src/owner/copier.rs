@@ -87,7 +87,7 @@ impl Copier {
         self.hashes.sync()?;
         fail_point!("engine-before-copy");
         let (_, counts) = connection
-            .checkpoint(libsql_ffi::SQLITE_CHECKPOINT_PASSIVE)
+            .checkpoint(tidemark_libsql::SQLITE_CHECKPOINT_PASSIVE)
             .map_err(|code| {
                 let damage = self
                     .shared

@@ -22,7 +22,7 @@ mod statement_facts;
 mod step_cost;
 mod volatility;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::Rules;
 
 pub(crate) use self::guards::Guards;

@@ -9,7 +9,7 @@ mod duplicates;
 
 use std::ffi::CString;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::{Value, ValueRef};
 
 pub(crate) use self::duplicates::before_node_is_deleted;

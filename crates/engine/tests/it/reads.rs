@@ -408,8 +408,3 @@ fn apply_refuses_what_does_not_fit_and_changes_nothing() {
     let next = follower.commit("INSERT INTO t VALUES(4)");
     assert_eq!(next.header().base, three.header().next);
 }
-
-#[test]
-fn build_inside_the_checkout_has_no_lock_that_all_reads_share() {
-    assert!(!tidemark_engine::caches_share_a_lock());
-}

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use tidemark_protocol::connection_state::Counters;
 
 use super::{Code, Connection, Context};

@@ -4,7 +4,7 @@ use std::ffi::{c_int, c_void};
 use std::sync::OnceLock;
 use std::{mem, ptr};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::memory_limit;
 use crate::ffi::Code;
@@ -78,6 +78,7 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         if set != c::SQLITE_OK {
             return set;
         }
+        assert_eq!(c::tidemark_libsql_is_patched(), 1);
         let code = c::sqlite3_initialize();
         if code == c::SQLITE_OK {
             crate::ffi::clock::wrap();
@@ -85,12 +86,6 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         code
     });
     Code::check(*code)
-}
-
-/// Whether SQLite was compiled so that all page caches of the process share one lock. `.cargo/config.toml` prevents that.
-pub fn caches_share_a_lock() -> bool {
-    // SAFETY: it compares the text with a constant list, and needs no initialisation.
-    unsafe { c::sqlite3_compileoption_used(c"ENABLE_MEMORY_MANAGEMENT".as_ptr()) != 0 }
 }
 
 unsafe extern "C" fn x_malloc(bytes: c_int) -> *mut c_void {

@@ -5,7 +5,7 @@
 
 use std::ffi::c_int;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::Connection;
 

@@ -7,8 +7,8 @@
 
 use std::time::Instant;
 
-use libsql_ffi as c;
 use tidemark_host::budget::{Budget, Holder, Reservation};
+use tidemark_libsql as c;
 
 use super::{Charge, Connection};
 

@@ -7,7 +7,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::{Code, Connection, Context};
 use crate::sql::before_node_is_deleted;

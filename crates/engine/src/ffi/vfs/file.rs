@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use std::{mem, ptr, slice};
 
-use libsql_ffi as c;
 use rustix::io::Errno;
 use tidemark_host::DiskFile;
 use tidemark_host::budget::CachedFile;
+use tidemark_libsql as c;
 
 use super::to_result_code;
 use crate::files::sqlite_files::{FILE_LOCK, HeldLocks, INDEX_LOCKS, SqliteFiles};

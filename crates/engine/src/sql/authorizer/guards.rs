@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Action, Refusal, functions};

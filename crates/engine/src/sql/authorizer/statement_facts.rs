@@ -1,6 +1,6 @@
 //! The properties of a statement that the authorizer collects during compilation.
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::pragmas::{self, Pragma};
 use super::{Action, StepCost, Verdict, among, volatility};

@@ -4,7 +4,7 @@
 //!
 //! Lowering SQLite's value length limit would also bound the time, but makes `printf` silently return NULL for longer results.
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::Action;
 

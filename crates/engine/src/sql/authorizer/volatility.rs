@@ -1,6 +1,6 @@
 //! Finds statements whose answer may change while the schema and the pages that they read stay the same.
 
-use libsql_ffi as c;
+use tidemark_libsql as c;
 
 use super::{Action, among};
 

@@ -1,0 +1,82 @@
+//! Finds libSQL's source, applies the files of `patches/` to it, and compiles the result.
+
+#![allow(clippy::disallowed_methods, reason = "a build script is not simulated")]
+
+mod patch;
+mod source;
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::{env, fs};
+
+/// SQLite's compile-time options. They are those of `libsql-ffi`, except `SQLITE_ENABLE_MEMORY_MANAGEMENT`, with which
+/// every read takes a lock that all connections of the process share.
+const OPTIONS: &[&str] = &[
+    "HAVE_USLEEP",
+    "SQLITE_CORE",
+    "SQLITE_DEFAULT_FOREIGN_KEYS",
+    "SQLITE_ENABLE_API_ARMOR",
+    "SQLITE_ENABLE_COLUMN_METADATA",
+    "SQLITE_ENABLE_DBSTAT_VTAB",
+    "SQLITE_ENABLE_FTS3",
+    "SQLITE_ENABLE_FTS3_PARENTHESIS",
+    "SQLITE_ENABLE_FTS5",
+    "SQLITE_ENABLE_LOAD_EXTENSION",
+    "SQLITE_ENABLE_RTREE",
+    "SQLITE_ENABLE_STAT4",
+    "SQLITE_SOUNDEX",
+    "SQLITE_THREADSAFE",
+    "SQLITE_USE_URI",
+    "_POSIX_THREAD_SAFE_FUNCTIONS",
+];
+
+/// Only the patched library has this function, so a program that calls it cannot be linked with another libSQL.
+const MARKER: &str = "\nint tidemark_libsql_is_patched(void){ return 1; }\n";
+
+fn main() -> ExitCode {
+    if let Err(error) = build() {
+        eprintln!("libSQL could not be built: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn build() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=patches");
+    println!("cargo:rerun-if-env-changed=LIBSQLITE3_FLAGS");
+    let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo did not set OUT_DIR")?);
+    let bundled = source::find(&out.join("source"))?.join("bundled");
+    let bindings = fs::read_to_string(bundled.join("bindings/bindgen.rs"))?;
+    // The bindings were generated for an older edition of Rust.
+    let bindings = bindings.replace(r#"extern "C" {"#, r#"unsafe extern "C" {"#);
+    fs::write(out.join("bindings.rs"), bindings)?;
+
+    let mut patches = Vec::new();
+    for entry in fs::read_dir("patches")? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|ending| ending == "patch") {
+            patches.push((path.display().to_string(), fs::read_to_string(path)?));
+        }
+    }
+    patches.sort();
+    let original = fs::read_to_string(bundled.join("src/sqlite3.c"))?;
+    let patched = out.join("sqlite3.c");
+    fs::write(&patched, patch::apply(&original, &patches)? + MARKER)?;
+
+    let mut compiler = cc::Build::new();
+    compiler.file(patched).include(bundled.join("src"));
+    compiler.std("c11").warnings(false);
+    for option in OPTIONS {
+        compiler.define(option, None);
+    }
+    let flags = env::var("LIBSQLITE3_FLAGS").unwrap_or_default();
+    for flag in flags.split_whitespace() {
+        if flag.starts_with('-') {
+            compiler.flag(flag);
+        } else {
+            compiler.define(flag, None);
+        }
+    }
+    Ok(compiler.try_compile("tidemark_libsql")?)
+}

@@ -1,0 +1,42 @@
+//! libSQL's C library, compiled with our patches, and its bindings.
+//!
+//! libSQL is based on SQLite 3.47.0, which gives wrong answers that later releases have corrected. Each file of `patches/`
+//! corrects one kind of them, and `build/patch.rs` describes the format. The source and the bindings come from the crate
+//! `libsql-ffi` at build time.
+
+pub use bindings::*;
+
+#[allow(nonstandard_style, clippy::all)]
+mod bindings {
+    include!(concat!(env!("OUT_DIR"), "/bindings.rs"));
+}
+
+// Cargo runs no tests of a build script.
+#[cfg(test)]
+#[path = "../build/patch.rs"]
+mod patch;
+
+unsafe extern "C" {
+    /// Returns 1. A program that calls this function fails to link with an unpatched libSQL.
+    pub safe fn tidemark_libsql_is_patched() -> std::ffi::c_int;
+}
+
+/// The destructor that tells SQLite that a value outlives its use.
+pub const SQLITE_STATIC: sqlite3_destructor_type = None;
+
+/// Returns the destructor that tells SQLite to copy a value.
+pub fn sqlite_transient() -> sqlite3_destructor_type {
+    // SAFETY: SQLite defines this destructor as the address -1, and never calls it.
+    unsafe { std::mem::transmute(usize::MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_library_has_no_lock_that_all_reads_share() {
+        let option = c"ENABLE_MEMORY_MANAGEMENT";
+        // SAFETY: SQLite compares the text with a constant list, and needs no initialisation for that.
+        let is_used = unsafe { super::sqlite3_compileoption_used(option.as_ptr()) };
+        assert_eq!(is_used, 0);
+    }
+}
