@@ -66,7 +66,7 @@ pub enum TransactionState {
 pub struct Progress {
     /// The results of the statements that succeeded, in order.
     pub answers: Answers,
-    /// Why the next statement failed. Those after it did not run.
+    /// The reason why the next statement failed. Those after it did not run.
     pub error: Option<Error>,
 }
 

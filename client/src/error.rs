@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_protocol::{FailureKind, RequestId};
 
-/// Why a request returned no result.
+/// The reason why a request returned no result.
 ///
 /// With [`Error::Failed`] and [`Error::Config`] the request had no effect. With [`Error::Decode`] it took effect, and with
 /// [`Error::Unknown`] it may have. The client has already retried within the deadline.
@@ -38,7 +38,7 @@ pub enum Error {
     /// effect and the server did not store its rows.
     #[error("answer cannot be read: {reason}")]
     Decode {
-        /// Why decoding failed.
+        /// The reason why decoding failed.
         reason: String,
     },
     /// The configuration of the client or of this request is invalid. Nothing was sent.

@@ -46,7 +46,7 @@ pub struct NodeClient {
     pub(crate) timeout: Duration,
 }
 
-/// Why a request of a [`NodeClient`] failed.
+/// The reason why a request of a [`NodeClient`] failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {

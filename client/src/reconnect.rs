@@ -27,7 +27,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 /// An outage is reported after this time (longer than a Raft election), or after the client's deadline if that is shorter.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
-/// Why a connection has ended, or was not made.
+/// The reason why a connection has ended, or was not made.
 pub(crate) enum Disconnect {
     /// The node is silent, or the connection broke.
     Cut(String),
@@ -66,7 +66,7 @@ pub(crate) struct Reconnect {
     /// The node of the current attempt or connection.
     node: NodeUrl,
     attempt: Option<BoxFuture<'static, Result<Response, Disconnect>>>,
-    /// When the present connection got its first message.
+    /// The time when the present connection got its first message.
     working_since: Option<Instant>,
     outage: Option<Outage>,
     /// Whether the last event given to the user reported stale data.

@@ -20,7 +20,7 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use tidemark_protocol::Value;
 
-/// Why a row does not fit its type.
+/// The reason why a row does not fit its type.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct RowError(String);

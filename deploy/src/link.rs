@@ -54,7 +54,7 @@ pub(crate) struct Lane {
 #[derive(Debug)]
 struct Schedule {
     link: Link,
-    /// When the link will have finished sending all queued bytes.
+    /// The time when the link will have finished sending all queued bytes.
     busy_until: Instant,
     random: fastrand::Rng,
 }

@@ -110,11 +110,11 @@ pub struct KnownReplica {
 pub struct Unlisted {
     /// The cell that kept the list.
     pub cell: CellId,
-    /// Why the list may be incomplete.
+    /// The reason why the list may be incomplete.
     pub cause: UnlistedCause,
 }
 
-/// Why a cell's list of replicas may be incomplete.
+/// The reason why a cell's list of replicas may be incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnlistedCause {

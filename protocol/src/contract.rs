@@ -81,7 +81,7 @@ pub struct ReadHeader {
     pub bookmark: Option<Bookmark>,
 }
 
-/// Why a `tidemark-read` header is invalid.
+/// The reason why a `tidemark-read` header is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadWishError {
@@ -252,7 +252,7 @@ impl OnMiss {
     }
 }
 
-/// Why a node forwarded a request instead of answering it.
+/// The reason why a node forwarded a request instead of answering it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
     /// Only the leader can meet the contract.
@@ -312,7 +312,7 @@ pub struct Delivered {
     /// The answer has every transaction that was committed at least this long before the read began. It is `None` if that is
     /// unknown, or if the request wrote.
     pub staleness: Option<Duration>,
-    /// Why the first node forwarded the request, if it did.
+    /// The reason why the first node forwarded the request, if it did.
     pub forwarded: Option<Why>,
 }
 

@@ -30,7 +30,7 @@ pub struct MessageCrc {
     pub body: Option<u32>,
 }
 
-/// Why a request or an answer failed its CRC check.
+/// The reason why a request or an answer failed its CRC check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CrcError {
     /// The header is missing or malformed.

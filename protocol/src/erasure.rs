@@ -60,10 +60,10 @@ pub struct Erasure {
     /// Other deleted databases with the same name, which are not erased.
     #[serde(default)]
     pub namesakes: Vec<NamedDatabase>,
-    /// When the first of `erased` was created, in milliseconds since 1970.
+    /// The time when the first of `erased` was created, in milliseconds since 1970.
     #[serde(default)]
     pub created_ms: u64,
-    /// When the last of `erased` was deleted, in milliseconds since 1970.
+    /// The time when the last of `erased` was deleted, in milliseconds since 1970.
     #[serde(default)]
     pub deleted_ms: u64,
     /// The ids under which nodes and backups have kept the files of `erased`.

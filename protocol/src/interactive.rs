@@ -100,7 +100,7 @@ pub enum StepResult {
     Forward(Why),
 }
 
-/// Why a transaction ended while its client believed that it was open.
+/// The reason why a transaction ended while its client believed that it was open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndReason {
     /// The transaction was committed.

@@ -225,7 +225,7 @@ pub struct MoveStatus {
     pub copied_bytes: u64,
     /// The size of the database.
     pub total_bytes: u64,
-    /// Why the move was refused, or why it makes no progress.
+    /// The reason why the move was refused, or why it makes no progress.
     pub reason: Option<String>,
 }
 
@@ -235,7 +235,7 @@ pub struct MoveReport {
     /// The newest move.
     #[serde(flatten)]
     pub status: MoveStatus,
-    /// When the move began, ended or failed, in ISO 8601. A move that failed is on record for eight days.
+    /// The time when the move began, ended or failed, in ISO 8601. A move that failed is on record for eight days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_at: Option<String>,
 }

@@ -14,7 +14,7 @@ use crate::error::{Failure, FailureKind};
 pub struct Retry {
     /// The milliseconds between the first try that may have run and this one.
     pub age_ms: u64,
-    /// When this try was sent, in milliseconds since 1970.
+    /// The time when this try was sent, in milliseconds since 1970.
     pub sent_ms: u64,
 }
 

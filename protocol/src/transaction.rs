@@ -76,7 +76,7 @@ impl PartialEq for Transaction {
 
 impl Eq for Transaction {}
 
-/// Why bytes are not a transaction record.
+/// The reason why bytes are not a transaction record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {

@@ -19,7 +19,7 @@ pub struct Upstream {
 pub struct UpstreamError {
     /// The rejected text.
     pub text: String,
-    /// Why the text is not a valid base URL.
+    /// The reason why the text is not a valid base URL.
     pub reason: String,
 }
 

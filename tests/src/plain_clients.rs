@@ -36,9 +36,9 @@ pub struct Attempt {
     pub node: String,
     /// The value to write. `None` for a read.
     pub value: Option<u64>,
-    /// When it was sent.
+    /// The time when the request was sent.
     pub sent: Instant,
-    /// When the response arrived.
+    /// The time when the response arrived.
     pub answered: Instant,
     /// The error text, if the request failed.
     pub failure: Option<String>,

@@ -168,7 +168,7 @@ struct Node {
     url: String,
     client: Client,
     status: NodeStatus,
-    /// Why the last refresh of the status failed.
+    /// The reason why the last refresh of the status failed.
     status_error: Option<String>,
     /// The cell whose catalogue this node has, in a cluster of several cells.
     cell: Option<CellId>,

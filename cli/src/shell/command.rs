@@ -114,7 +114,7 @@ pub(crate) enum SessionMode {
     None,
 }
 
-/// Why a text is not a valid command.
+/// The reason why a text is not a valid command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum DotCommandError {
     #[error("'{name}' is not a command of this shell: see .help")]

@@ -115,7 +115,7 @@ struct Task {
     commands: mpsc::UnboundedReceiver<Command>,
     reconnect: Reconnect,
     watches: Watches,
-    /// When postponed watches are sent again.
+    /// The time when postponed watches are sent again.
     retry_at: Option<Instant>,
     /// How many stale nodes in a row the task has disconnected from.
     stale_nodes: usize,

@@ -67,7 +67,7 @@ pub(crate) struct Keys {
     pub(crate) name: String,
     /// The last good set, and when it was fetched, in milliseconds since 1970.
     current: ArcSwapOption<(KeySet, u64)>,
-    /// When the last fetch ended, and whether it succeeded.
+    /// The time when the last fetch ended, and whether it succeeded.
     last_fetch: watch::Sender<Option<(Instant, bool)>>,
     fetch_requested: Notify,
 }

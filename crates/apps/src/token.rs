@@ -38,7 +38,7 @@ pub struct User {
     pub account: Arc<Account>,
     /// The issuer's key that signed the token. `None` for a test user.
     key: Option<Arc<Key>>,
-    /// When the token expires, in milliseconds since 1970.
+    /// The time when the token expires, in milliseconds since 1970.
     until_ms: u64,
 }
 

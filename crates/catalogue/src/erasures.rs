@@ -28,9 +28,9 @@ pub struct Record {
     pub uuid: DatabaseId,
     pub name: String,
     pub state: State,
-    /// When the database was created, in milliseconds since 1970.
+    /// The time when the database was created, in milliseconds since 1970.
     pub created_ms: Option<u64>,
-    /// When a client deleted the database, in milliseconds since 1970.
+    /// The time when a client deleted the database, in milliseconds since 1970.
     pub deleted_ms: Option<u64>,
     /// The known UUIDs that the database had before it was undeleted.
     pub former: Vec<DatabaseId>,

@@ -30,9 +30,9 @@ pub struct MemberEntry {
     pub incarnation: Incarnation,
     /// The node's base URL when it joined.
     pub url: String,
-    /// When the node asked to join, in ISO 8601 with milliseconds and `Z`.
+    /// The time when the node asked to join, in ISO 8601 with milliseconds and `Z`.
     pub joined_at: String,
-    /// When the node's removal was requested, in the format of `joined_at`.
+    /// The time when the node's removal was requested, in the format of `joined_at`.
     pub left_at: Option<String>,
 }
 

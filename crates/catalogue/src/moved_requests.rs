@@ -21,7 +21,7 @@ CREATE TABLE IF NOT EXISTS moved_requests(
 pub struct MovedRequests {
     pub target: LocalId,
     pub position: Position,
-    /// When the ids arrived, in milliseconds since 1970.
+    /// The time when the ids arrived, in milliseconds since 1970.
     pub at_ms: u64,
     pub requests: Vec<RequestId>,
 }

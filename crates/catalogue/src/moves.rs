@@ -91,9 +91,9 @@ pub struct MoveRow {
     pub state: RowState,
     /// The position at which the source handed the database over.
     pub position: Option<Position>,
-    /// Why the attempt was refused or dropped.
+    /// The reason why the attempt was refused or dropped.
     pub reason: Option<String>,
-    /// When the row got its state, in milliseconds since 1970. A row that is done keeps the time at which it became open.
+    /// The time when the row got its state, in milliseconds since 1970. A row that is done keeps the time at which it became open.
     pub at_ms: u64,
 }
 

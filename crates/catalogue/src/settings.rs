@@ -87,7 +87,7 @@ pub struct FormerIdentity {
     pub id: LocalId,
     /// The previous creation time, in ISO 8601.
     pub created_at: String,
-    /// When the database was undeleted, in milliseconds since 1970. Every state under `id` is older.
+    /// The time when the database was undeleted, in milliseconds since 1970. Every state under `id` is older.
     pub undeleted_ms: u64,
 }
 

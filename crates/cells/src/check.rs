@@ -23,7 +23,7 @@ const CHECK_TIMEOUT: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs
 pub struct ReplacementCheck {
     is_required: AtomicBool,
     state: watch::Sender<State>,
-    /// Why this cell must never serve again.
+    /// The reason why this cell must never serve again.
     failure: OnceLock<Failure>,
 }
 

@@ -67,7 +67,7 @@ pub struct Cluster {
     pub(crate) cells_lock: tokio::sync::Mutex<()>,
     /// Read-locked while a single-cell cluster names a database. Admitting a new cell takes the write lock.
     pub(crate) naming_lock: RwLock<()>,
-    /// When this leader last received the home cell's settings, or else began to request them.
+    /// The time when this leader last received the home cell's settings, or else began to request them.
     pub(crate) settings_at: Mutex<Option<Instant>>,
     /// The term in which this node leads a recovered cell that has yet to rejoin.
     pub(crate) rejoining: watch::Sender<Option<Term>>,

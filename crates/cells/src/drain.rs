@@ -30,7 +30,7 @@ pub struct DrainProgress {
     pub databases: usize,
     /// Whether another round may get further.
     pub continues: bool,
-    /// Why databases cannot leave, or why their moves make no progress, by name.
+    /// The reason why databases cannot leave, or why their moves make no progress, by name.
     pub problems: BTreeMap<String, String>,
 }
 

@@ -69,7 +69,7 @@ pub struct CellSummary {
     pub databases: Option<usize>,
     /// The number of unfinished moves from and to the cell.
     pub moves: Option<usize>,
-    /// Why the cell does not serve.
+    /// The reason why the cell does not serve.
     pub problem: Option<String>,
 }
 

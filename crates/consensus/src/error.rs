@@ -8,7 +8,7 @@ use tidemark_protocol::{Incarnation, NodeId};
 
 use crate::{LeaderInfo, LogIndex};
 
-/// Why consensus did not start, or stopped.
+/// The reason why consensus did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
     /// The settings contradict each other.
@@ -52,7 +52,7 @@ pub enum ConsensusError {
     },
 }
 
-/// Why leadership was not confirmed.
+/// The reason why leadership was not confirmed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfirmError {
     /// Another node leads.
@@ -69,7 +69,7 @@ pub enum ConfirmError {
     Stopped,
 }
 
-/// Why a snapshot or purge is not known to be complete.
+/// The reason why a snapshot or purge is not known to be complete.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitError {
     /// The deadline has passed, and the work continues.
@@ -86,7 +86,7 @@ pub enum WaitError {
     Stopped,
 }
 
-/// Why another voter's message was not answered.
+/// The reason why another voter's message was not answered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     /// The message is damaged, or of another version.

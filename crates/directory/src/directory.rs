@@ -51,7 +51,7 @@ struct Hints {
     leader: Option<String>,
     seeds: Vec<String>,
     leaderless: Option<probe::Leaderless>,
-    /// When the last probe ended. A running probe holds the lock.
+    /// The time when the last probe ended. A running probe holds the lock.
     probed: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 

@@ -13,7 +13,7 @@ use crate::disk::{has_header, stays_plain};
 use crate::file::OVERHEAD;
 use crate::parse_keys;
 
-/// Why a directory was not encrypted.
+/// The reason why a directory was not encrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum InPlaceError {
     #[error("'{path}' is not one of a node's files: move it out of the data directory")]

@@ -60,7 +60,7 @@ impl WrappedKey {
     }
 }
 
-/// Why a data key cannot be unwrapped.
+/// The reason why a data key cannot be unwrapped.
 #[derive(Debug, thiserror::Error)]
 pub enum UnwrapError {
     #[error("it needs the key with the fingerprint {needed}, and was given {}", given.join(", "))]

@@ -136,7 +136,7 @@ pub enum ReadError {
     Storage(#[from] EngineError),
 }
 
-/// Why a schema cannot be exported as SQL.
+/// The reason why a schema cannot be exported as SQL.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {

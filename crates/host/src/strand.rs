@@ -19,7 +19,7 @@ use crate::{Threads, panic_text};
 /// The most jobs that a strand runs before it yields its thread to other strands.
 const JOBS_PER_TURN: usize = 32;
 
-/// Why a job was not queued.
+/// The reason why a job was not queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PostError {

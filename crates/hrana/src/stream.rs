@@ -61,7 +61,7 @@ const JOURNAL_MODE_DESCRIBED: &str = concat!(
 /// Bytes of results after which a request runs no more statements.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Why a request ends before its last statement.
+/// The reason why a request ends before its last statement.
 pub(super) enum Stop {
     /// Nothing happened, and the leader must run the whole request.
     Forward(Why),

@@ -185,7 +185,7 @@ pub(crate) enum Condition {
 #[serde(try_from = "ValueFields", into = "ValueFields")]
 pub(crate) struct Argument(pub(crate) Value);
 
-/// Why a statement was not run, or failed: the error of a result.
+/// The reason why a statement was not run, or failed: the error of a result.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub(crate) struct Refusal {
     pub(crate) message: String,

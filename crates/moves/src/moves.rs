@@ -51,7 +51,7 @@ pub(crate) struct Progress {
     pub(crate) stage: Stage,
     /// At the source: the bytes of pages that the target has, or was sent.
     pub(crate) bytes: u64,
-    /// Why the last step failed.
+    /// The reason why the last step failed.
     pub(crate) problem: Option<String>,
 }
 

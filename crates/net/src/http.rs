@@ -50,7 +50,7 @@ impl<B> Clone for HttpClient<B> {
     }
 }
 
-/// Why a request got no complete response.
+/// The reason why a request got no complete response.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HttpError {

@@ -153,7 +153,7 @@ fn finish(
     head.body(Full::new(body))
 }
 
-/// Why a request to another node failed.
+/// The reason why a request to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerHttpError {
     /// The node's address is not a valid URL.

@@ -25,7 +25,7 @@ pub(super) fn read(folder: &DiskPath) -> Ends {
 }
 
 impl Source {
-    /// When this source last recorded the positions of all databases, in milliseconds since 1970.
+    /// Returns the time when this source last recorded the positions of all databases, in milliseconds since 1970.
     pub(super) fn ends_ms(&self) -> Option<u64> {
         Some(self.ends.complete_ms).filter(|ms| self.ends.is_whole && *ms > 0)
     }

@@ -102,7 +102,7 @@ impl SourceSet<'_> {
     }
 }
 
-/// When the transaction that led to the state was committed, in milliseconds since 1970.
+/// Returns the time when the transaction that led to the state was committed, in milliseconds since 1970.
 fn written_ms(found: &SearchResult<'_>) -> Option<u64> {
     let (evidence, state) = (&found.evidence, found.proved.position);
     let blocks = evidence.histories.iter().flat_map(|(_, it)| &it.blocks);

@@ -41,7 +41,7 @@ use tracing::{Span, debug_span};
 pub use self::readers::{INLINE_TIMEOUT, Readers};
 pub use self::whole_copy::{export_failure, export_permit, verify};
 
-/// Why a node does not answer a read from its copy.
+/// The reason why a node does not answer a read from its copy.
 #[derive(Debug, derive_more::From)]
 pub enum Declined {
     Forward(Why),

@@ -82,7 +82,7 @@ type Progress = (LocalId, u32);
 struct Task<C> {
     scrub: Scrub,
     copies: C,
-    /// When each copy was last found intact or first seen, and when it is due.
+    /// The times when each copy was last found intact or first seen, and when it is due.
     times: BTreeMap<LocalId, (Instant, Instant)>,
     saved_at: Instant,
 }

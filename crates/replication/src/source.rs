@@ -54,7 +54,7 @@ pub trait Source: Debug + Send + Sync {
     ) -> Option<bool>;
 }
 
-/// Why a source refuses or ends a subscription to a database.
+/// The reason why a source refuses or ends a subscription to a database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Withheld {
     /// The source does not have the database, or the replica may not hold it.

@@ -6,7 +6,7 @@ use tidemark_protocol::{Failure, PageNo};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-/// Why decoding failed. The changes that the sink has received are incomplete.
+/// The reason why decoding failed. The changes that the sink has received are incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read page {page}")]

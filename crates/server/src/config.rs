@@ -54,7 +54,7 @@ pub struct LogBounds {
     pub bytes_kept: u64,
 }
 
-/// Why a configuration cannot be loaded.
+/// The reason why a configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {

@@ -71,7 +71,7 @@ enum NodeIdSource {
     Required,
 }
 
-/// Why a node cannot use a data directory.
+/// The reason why a node cannot use a data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirectoryError {

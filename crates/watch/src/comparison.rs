@@ -18,7 +18,7 @@ use tidemark_rows::{Pages, Queryable, compare};
 
 use crate::changes::past::differing_pages;
 
-/// Why two states could not be compared.
+/// The reason why two states could not be compared.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
     #[error(transparent)]

@@ -42,7 +42,7 @@ pub struct CopyInfo {
     pub has_jurisdiction: bool,
     /// Whether this node leads the database's cell, so that there is no node to forward to.
     pub leads: bool,
-    /// Why the copy may have missed transactions for some seconds, in words for the client.
+    /// The reason why the copy may have missed transactions for some seconds, in words for the client.
     pub stale: Option<&'static str>,
 }
 

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::page;
 use crate::visit::ClearBookmark;
 
-/// Why a request failed.
+/// The reason why a request failed.
 #[derive(Debug)]
 pub(crate) enum Problem {
     EmptyCart,

@@ -35,7 +35,7 @@ pub(crate) struct Order {
     pub(crate) cents: i64,
 }
 
-/// Why placing an order failed.
+/// The reason why placing an order failed.
 #[derive(thiserror::Error, Debug)]
 pub(crate) enum OrderError {
     #[error("less is in stock than the cart holds")]

@@ -37,7 +37,7 @@ struct Fill<'p> {
     may_hand_over: bool,
 }
 
-/// Why a try failed.
+/// The reason why a try failed.
 #[derive(derive_more::From)]
 enum FillError {
     /// This node cannot read the state that the branch was created from.

@@ -4,7 +4,7 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::cell::{CellRefusal, CellVoter};
 use tidemark_protocol::{Incarnation, NodeId, Region};
 
-/// Why a node cannot be part of its cell. An operator has to act on each of these.
+/// The reason why a node cannot be part of its cell. An operator has to act on each of these.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {

@@ -116,7 +116,7 @@ pub(crate) struct DatabaseHandle {
     inbox: Mutex<Vec<CommittedWrite>>,
     newest: CommittedPosition,
     damaged: AtomicBool,
-    /// Why the damage is not repaired, and what the operator can do.
+    /// The reason why the damage is not repaired, and what the operator can do.
     advice: Mutex<Option<String>>,
     /// Notified when readers see a newer state.
     advanced: Notify,

@@ -6,7 +6,7 @@ use crate::placement::CellId;
 /// The name prefix of a hidden row. It sorts before all other names.
 pub(super) const HIDDEN: char = '!';
 
-/// Why a database is hidden from clients. Unlike a half-created database, a hidden one survives a leader change.
+/// The reason why a database is hidden from clients. Unlike a half-created database, a hidden one survives a leader change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HiddenReason {
     /// The home cell's registry of database names.

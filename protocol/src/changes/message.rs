@@ -39,7 +39,7 @@ pub struct Event<C = Change> {
     pub cursor: Cursor,
     /// The state after the whole transaction or snapshot. A heartbeat has the bookmark of its cursor.
     pub bookmark: Bookmark,
-    /// When the transaction ran, in milliseconds since 1970. It may differ between nodes.
+    /// The time when the transaction ran, in milliseconds since 1970. It may differ between nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ts_ms: Option<u64>,
     /// The id of the request that wrote the transaction.
@@ -52,7 +52,7 @@ pub struct Event<C = Change> {
     pub last: bool,
     /// The changes, in the order in which they apply.
     pub changes: Vec<C>,
-    /// Why the node may lack later changes. Not serialized, because it is not part of the transaction.
+    /// The reason why the node may lack later changes. Not serialized, because it is not part of the transaction.
     #[serde(default, skip_serializing)]
     pub stale: Option<String>,
 }

@@ -54,7 +54,7 @@ impl Default for QueryBounds {
     }
 }
 
-/// Why a body is not a query.
+/// The reason why a body is not a query.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BadQuery {
@@ -83,7 +83,7 @@ pub enum BadQuery {
     Parameter {
         /// The parameter's location in the body.
         place: ParamLocation,
-        /// Why the value is invalid.
+        /// The reason why the value is invalid.
         reason: String,
     },
     /// The batch has too many statements.

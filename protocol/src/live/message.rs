@@ -121,7 +121,7 @@ pub enum ServerMessage {
         bookmark: Bookmark,
         /// The changed results. Empty in a heartbeat.
         answers: Vec<Answer>,
-        /// Why the node may lack newer states.
+        /// The reason why the node may lack newer states.
         #[serde(skip_serializing_if = "Option::is_none")]
         stale: Option<String>,
     },

@@ -25,7 +25,7 @@ pub struct DatabaseStatus {
     pub name: String,
     /// The state readers see.
     pub position: Position,
-    /// Why the local copy cannot serve requests, if it is damaged.
+    /// The reason why the local copy cannot serve requests, if it is damaged.
     pub damaged: Option<String>,
 }
 
@@ -58,7 +58,7 @@ pub struct NodeStatus {
 pub struct RefusedSource {
     /// The refused leader's base URL.
     pub url: String,
-    /// Why the replica refuses this leader, and what the operator can do.
+    /// The reason why the replica refuses this leader, and what the operator can do.
     pub reason: String,
 }
 

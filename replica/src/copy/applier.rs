@@ -72,7 +72,7 @@ pub(crate) struct Applier {
     backoff: Backoff,
     /// The number of consecutive times that a parent replica has refused to send the database.
     withheld: u8,
-    /// Why the copy must not be read, if it is damaged.
+    /// The reason why the copy must not be read, if it is damaged.
     damaged: Option<Arc<str>>,
     /// The copy's position while it is closed as idle.
     asleep: Option<Position>,

@@ -26,7 +26,7 @@ const DELETED: &str = "deleted";
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct StoredListing {
     pub(super) listing: Listing,
-    /// When replication of the copy was paused, in milliseconds since 1970.
+    /// The time when replication of the copy was paused, in milliseconds since 1970.
     pub(super) paused_ms: Option<u64>,
 }
 

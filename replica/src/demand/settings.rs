@@ -30,7 +30,7 @@ pub(crate) struct Settings {
     current: RwLock<Option<Arc<ClusterSettings>>>,
     /// If `--copies` has changed, the catalogue position that the previous mode left in the data directory.
     pub(super) former_position: Mutex<Option<Position>>,
-    /// Why the last poll failed.
+    /// The reason why the last poll failed.
     failure: Mutex<Option<String>>,
     /// The time since the leader last confirmed the settings.
     pub(super) age: Age,

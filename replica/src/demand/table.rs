@@ -36,12 +36,12 @@ pub(super) struct OnDemandCopy {
     pub(super) listing: Listing,
     /// The replication state, or `None` while the copy is paused.
     pub(super) followed: Option<ActiveCopy>,
-    /// When the copy was last paused, in milliseconds since 1970.
+    /// The time when the copy was last paused, in milliseconds since 1970.
     pub(super) paused_ms: u64,
     pub(super) read: Age,
-    /// When the copy was added to the table.
+    /// The time when the copy was added to the table.
     pub(super) added: Instant,
-    /// When the listing was last fetched, or queued for a refresh.
+    /// The time when the listing was last fetched, or queued for a refresh.
     pub(super) checked: Instant,
     pub(super) is_pinned: bool,
     /// A reference count: each child replica that follows the copy holds a clone.

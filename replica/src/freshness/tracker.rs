@@ -33,7 +33,7 @@ pub(crate) struct FreshnessTracker {
     received: Option<Position>,
     /// The copy has everything that was committed before this time.
     complete: Option<Instant>,
-    /// When readers last saw a new position, that position, and whether more had been received by then.
+    /// The time when readers last saw a new position, that position, and whether more had been received by then.
     advanced: Option<(Instant, Position, bool)>,
     /// See [`super::Forecast::pace`].
     pace: Option<Duration>,

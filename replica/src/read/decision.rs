@@ -25,7 +25,7 @@ pub(crate) enum Decision {
     Forward(Miss),
 }
 
-/// Why the local copy does not meet a read's requirements.
+/// The reason why the local copy does not meet a read's requirements.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Miss {
     /// The copy has not reached the bookmark's position.

@@ -17,7 +17,7 @@ const ADVICE: &str = "This replica keeps its data and answers the reads that it 
                       what is left with `tidemark recover` (docs/run/recovery.md). To follow that source all the same, stop this \
                       replica, move its data directory away and start it again";
 
-/// Why a connection to the source was not made or has ended.
+/// The reason why a connection to the source was not made or has ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
     #[error("connecting failed")]

@@ -55,9 +55,9 @@ pub struct Write {
     pub session: Option<u32>,
     /// For an interactive transaction, the row count that it read before writing.
     pub saw: Option<u64>,
-    /// When it was first sent.
+    /// The time when the request was first sent.
     pub invoked: Moment,
-    /// When the client got the outcome, or gave up.
+    /// The time when the client got the outcome, or gave up.
     pub returned: Moment,
     /// The outcome that the client saw.
     pub fate: Outcome,
@@ -94,9 +94,9 @@ pub struct Read {
     pub session: Option<u32>,
     /// The requested freshness.
     pub asked: Freshness,
-    /// When it was sent.
+    /// The time when the request was sent.
     pub invoked: Moment,
-    /// When it was answered.
+    /// The time when the request was answered.
     pub returned: Moment,
     /// The state that was read.
     pub position: Position,
@@ -130,7 +130,7 @@ pub enum Freshness {
 /// A fault that was injected into the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// When the fault was injected.
+    /// The time when the fault was injected.
     pub at: Moment,
     /// The id of the leader, if the fault deposed it.
     pub leader: Option<String>,

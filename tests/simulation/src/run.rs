@@ -224,7 +224,7 @@ struct Runner<'a> {
     table: Arc<Workload>,
     monitor: Arc<Monitor>,
     time: Arc<Time>,
-    /// When fault injection ends. Set when the clients start.
+    /// The time when fault injection ends. Set when the clients start.
     work_until: Option<u64>,
 }
 

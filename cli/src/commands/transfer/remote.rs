@@ -69,7 +69,7 @@ struct NoLeader;
 #[error("the upload broke off: {0}")]
 struct UploadAborted(String);
 
-/// Why an import did not take effect.
+/// The reason why an import did not take effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Refused(pub(crate) String);
@@ -86,7 +86,7 @@ struct Attempts {
     first: OnceLock<AttemptTime>,
 }
 
-/// When an import attempt was sent. The wall clock is kept too, because the monotonic clock stops during system sleep.
+/// The time when an import attempt was sent. The wall clock is kept too, because the monotonic clock stops during system sleep.
 #[derive(Clone, Copy)]
 struct AttemptTime {
     at: Instant,

@@ -24,7 +24,7 @@ pub(super) struct Leader {
     deadline: Deadline,
 }
 
-/// Why the cell did not make a change.
+/// The reason why the cell did not make a change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CellError {
     #[error("the cell refuses")]

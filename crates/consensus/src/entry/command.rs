@@ -19,7 +19,7 @@ pub enum Command {
     Transaction(Transaction),
 }
 
-/// Why bytes are not a command.
+/// The reason why bytes are not a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     /// Written by a newer build, or damaged.

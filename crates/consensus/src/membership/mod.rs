@@ -38,7 +38,7 @@ pub struct MemberStatus {
     pub silent: Option<Duration>,
 }
 
-/// Why a membership change or leadership transfer failed, or has an unknown outcome.
+/// The reason why a membership change or leadership transfer failed, or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// Nothing was done: this node does not lead.

@@ -18,7 +18,7 @@ pub enum Proposed {
     Unknown,
 }
 
-/// Why a proposal was not appended.
+/// The reason why a proposal was not appended.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// The term is over, or this node never led it.

@@ -36,7 +36,7 @@ pub(crate) struct CellMaps(Mutex<BTreeMap<CellId, watch::Sender<CachedMap>>>);
 #[derive(Clone, Default)]
 struct CachedMap {
     map: Option<ClusterMap>,
-    /// When the last fetch ended.
+    /// The time when the last fetch ended.
     ended: Option<Instant>,
     has_failed: bool,
     is_fetching: bool,

@@ -50,7 +50,7 @@ struct Job<K, R> {
 struct End<R> {
     outcome: Result<R, String>,
     ended: Instant,
-    /// When a client first fetched the result.
+    /// The time when a client first fetched the result.
     fetched: Option<Instant>,
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Upload<F> {
     pub(crate) file: F,
     /// The request id of the file's import, so that a retry takes effect only once.
     pub(crate) request: RequestId,
-    /// When its import was first tried.
+    /// The time when its import was first tried.
     pub(crate) begun: Option<Instant>,
     pub(crate) expires: Instant,
 }

@@ -12,7 +12,7 @@ use tidemark_protocol::{Failure, headers};
 use super::{Directory, failure_of, is_not_leader, read_json, unreachable};
 use crate::reply::to_json;
 
-/// Why a voter gave no answer.
+/// The reason why a voter gave no answer.
 #[derive(Debug, derive_more::From)]
 pub enum VoterError {
     /// The voter is running, but does not lead its cell.

@@ -58,7 +58,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) busy_timeout: Duration,
 }
 
-/// Why the progress handler interrupted a statement.
+/// The reason why the progress handler interrupted a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StopReason {
     /// The deadline passed, or the request was cancelled.
@@ -476,7 +476,7 @@ impl Connection {
         self.context.steps.get()
     }
 
-    /// Why SQLite was interrupted since [`Connection::bound`]. Modules may report that as another error, or as none.
+    /// Returns the reason why SQLite was interrupted since [`Connection::bound`]. Modules may report that as another error, or as none.
     pub(crate) fn stopped(&self) -> Option<StopReason> {
         self.context.stopped.get()
     }

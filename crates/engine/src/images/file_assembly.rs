@@ -22,7 +22,7 @@ use crate::read::snapshot::Snapshot;
 /// The maximum page count of an image, 256 GiB. Each page takes eight bytes of memory during the transfer.
 const PAGES_MAX: u32 = 1 << 26;
 
-/// Why a [`PageSource`] cannot read a page.
+/// The reason why a [`PageSource`] cannot read a page.
 pub type PageError = Box<dyn Error + Send + Sync>;
 
 /// A copy whose pages can be read, whatever state it is in.

@@ -42,7 +42,7 @@ impl IdleRule {
     }
 }
 
-/// When the owner's connection, or one of the readers, was last used.
+/// The time when the owner's connection, or one of the readers, was last used.
 #[derive(Debug, Default)]
 pub(crate) struct LastUse(
     /// The number of the first idle scan after the last use, or 0 if no connection is open.

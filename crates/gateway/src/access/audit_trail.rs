@@ -54,7 +54,7 @@ pub struct AuditEntry {
     /// How the action ended: `done`, the kind of failure, or `unknown`. A refusal has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
-    /// Why the request was refused.
+    /// The reason why the request was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The number of earlier refusals that have no entry.

@@ -42,10 +42,10 @@ pub struct Claims {
     /// The identifier by which the token can be revoked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jti: Option<String>,
-    /// When the token was issued, in seconds since 1970.
+    /// The time when the token was issued, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub iat: Option<u64>,
-    /// When the token becomes valid.
+    /// The time when the token becomes valid.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "seconds")]
     pub nbf: Option<u64>,
     /// The token expires at this time.

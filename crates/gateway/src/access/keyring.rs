@@ -59,7 +59,7 @@ pub(crate) struct SignedToken {
     /// The name of a claim with permissions that a node cannot enforce.
     fine_grained_claim: Option<Arc<str>>,
     audience: Option<Arc<Audience>>,
-    /// When the token becomes valid and when it expires, in milliseconds since 1970.
+    /// The times when the token becomes valid and when it expires, in milliseconds since 1970.
     from_ms: u64,
     pub(super) until_ms: u64,
 }

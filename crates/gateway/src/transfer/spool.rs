@@ -64,7 +64,7 @@ impl SpoolConfig {
     }
 }
 
-/// Why a file cannot be stored in the spool.
+/// The reason why a file cannot be stored in the spool.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpoolError {

@@ -100,7 +100,7 @@ impl EncodeMetric for FetchingGauge {
     }
 }
 
-/// Why the history of a database was not fetched.
+/// The reason why the history of a database was not fetched.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]

@@ -136,7 +136,7 @@ impl From<TestFailure> for TestError {
     }
 }
 
-/// When a history last passed a test or was first seen, and when its next test is due, in milliseconds since 1970.
+/// The times when a history last passed a test or was first seen, and when its next test is due, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 struct Schedule {
     passed_ms: u64,

@@ -203,7 +203,7 @@ fn deleted_ms(directory: &DiskPath, now_ms: u64) -> io::Result<u64> {
     Ok(noted.unwrap_or(now_ms))
 }
 
-/// When the database of this history was found to be deleted, if it was.
+/// Returns the time when the database of this history was found to be deleted, if it was.
 pub(super) fn read_deleted_ms(directory: &DiskPath) -> io::Result<Option<u64>> {
     match directory.join(DELETED_FILE).read_to_string() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

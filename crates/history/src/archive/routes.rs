@@ -41,7 +41,7 @@ pub(super) struct Listing {
     /// The history also has the file [`Link::FILE`].
     #[serde(default)]
     pub(super) linked: bool,
-    /// When the voter found the database deleted, in milliseconds since 1970.
+    /// The time when the voter found the database deleted, in milliseconds since 1970.
     pub(super) deleted_ms: Option<u64>,
 }
 

@@ -263,7 +263,7 @@ impl Download {
         ends::read(&self.backup, self.ends.clone()).await
     }
 
-    /// When the newest transaction in a valid batch was committed, in milliseconds since 1970.
+    /// Returns the time when the newest transaction in a valid batch was committed, in milliseconds since 1970.
     pub fn newest_ms(&self) -> u64 {
         self.batches.newest_ms()
     }

@@ -140,7 +140,7 @@ impl BackupError {
         )
     }
 
-    /// Why the store refused, if it did.
+    /// Returns the reason why the store refused, if it did.
     pub(super) fn reason(&self) -> Option<Reason> {
         if let Self::Refused { because, .. } = self {
             return Some(because.reason);

@@ -71,7 +71,7 @@ impl Batches {
         pieces
     }
 
-    /// When the newest transaction in a valid batch was committed.
+    /// Returns the time when the newest transaction in a valid batch was committed.
     pub(super) fn newest_ms(&self) -> u64 {
         let sound = self.0.values().filter(|seen| seen.damage.is_none());
         sound.filter_map(|seen| seen.newest_ms).max().unwrap_or(0)
@@ -131,7 +131,7 @@ fn run_and_number(name: &str) -> (String, u64) {
     (run.to_owned(), number.into())
 }
 
-/// When the newest transaction in a piece was committed, or zero. `None`: the piece does not parse as complete blocks.
+/// Returns the time when the newest transaction in a piece was committed, or zero. `None`: the piece does not parse as complete blocks.
 fn newest_ms(Piece { file, from, bytes }: &Piece) -> Option<u64> {
     if file == COVERAGE_FILE {
         return Some(0);

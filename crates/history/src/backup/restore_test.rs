@@ -164,7 +164,7 @@ pub(super) struct RestoreTester {
     archive: Arc<Archive>,
     store: BackupStore,
     allowance: Allowance,
-    /// When the backup of each database was last tested, in milliseconds since 1970.
+    /// The time when the backup of each database was last tested, in milliseconds since 1970.
     tested: HashMap<LocalId, u64>,
     /// The databases whose backup failed its last test, each with the reason.
     failures: BTreeMap<String, String>,

@@ -54,7 +54,7 @@ const REMOVAL_GRACE_MS: u64 = 24 * 3600 * 1000;
 /// This many objects are removed together, which is the limit of one S3 request.
 const DELETES_PER_REQUEST: usize = 1000;
 
-/// Why the uploader or a round of restore tests has ended.
+/// The reason why the uploader or a round of restore tests has ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TaskError {
     #[error(transparent)]

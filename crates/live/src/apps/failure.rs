@@ -23,7 +23,7 @@ const LOG_INTERVAL_MS: u64 = 100;
 /// Logged errors are truncated to this length, because SQLite's message may quote a user's arguments.
 const LOG_CHARS_MAX: usize = 300;
 
-/// When a failed statement was last logged, in milliseconds since 1970. Users must not be able to flood the log.
+/// The time when a failed statement was last logged, in milliseconds since 1970. Users must not be able to flood the log.
 #[derive(Default)]
 pub(super) struct LogLimit(AtomicU64);
 

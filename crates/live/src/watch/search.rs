@@ -80,9 +80,9 @@ pub(super) struct Search<O: OpenSource> {
     pub(super) serves_relay: bool,
     /// The region of the forwarding node, if the subscriber is one.
     entry: Option<Region>,
-    /// When the source was found, or a switch back to this node was last attempted.
+    /// The time when the source was found, or a switch back to this node was last attempted.
     tried_at: Instant,
-    /// When the source sent its first message.
+    /// The time when the source sent its first message.
     works_since: Option<Instant>,
     /// The retry state. It persists across sources that fail at once, so they neither cause a busy loop nor hide the outage.
     outage: Option<Box<Outage>>,

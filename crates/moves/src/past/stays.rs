@@ -22,7 +22,7 @@ pub struct Stay {
     pub id: LocalId,
     /// The UUID that the database had.
     pub uuid: DatabaseId,
-    /// When the database got this UUID, in ISO 8601.
+    /// The time when the database got this UUID, in ISO 8601.
     pub created_at: String,
     /// The move that brought the database to this cell. `None` if it was created or undeleted here.
     pub arrival: Option<Arrival>,

@@ -48,7 +48,7 @@ struct Inner {
     certificate: OnceLock<Result<(), String>>,
 }
 
-/// Why a peer is not authenticated by a node certificate.
+/// The reason why a peer is not authenticated by a node certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerCertError {

@@ -49,7 +49,7 @@ struct Files {
     key: PathBuf,
 }
 
-/// Why the certificate file and key file cannot be used.
+/// The reason why the certificate file and key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {

@@ -29,7 +29,7 @@ const SAVE_PAGES: usize = 4096;
 /// With fewer differing pages than this, the sender skips the early passes and sends them from the final snapshot.
 const PASS_PAGES_MIN: usize = 8;
 
-/// Why an image cannot be made.
+/// The reason why an image cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     #[error(transparent)]

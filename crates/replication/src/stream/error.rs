@@ -4,7 +4,7 @@ use tidemark_protocol::transaction::TransactionError;
 
 use super::{MAGIC, STREAM_VERSION};
 
-/// Why a stream message could not be decoded.
+/// The reason why a stream message could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {

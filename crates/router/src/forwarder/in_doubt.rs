@@ -22,7 +22,7 @@ use crate::leader_search::LeaderSearch;
 /// A replayed SQL response shorter than this is a placeholder for an original that was too large to store.
 const ANSWER_BYTES_MIN: u64 = 60;
 
-/// Why a try returned no answer.
+/// The reason why a try returned no answer.
 #[derive(derive_more::From)]
 pub(super) enum ForwardError {
     /// Another try would not help.

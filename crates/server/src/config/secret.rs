@@ -15,7 +15,7 @@ pub(crate) const SECRET_LENGTH_MIN: usize = 8;
 #[debug("Secret(..)")]
 pub struct Secret(String);
 
-/// Why a secret is invalid. The message never contains the secret.
+/// The reason why a secret is invalid. The message never contains the secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("a secret of {got} characters is too short, expected at least {min}", min = SECRET_LENGTH_MIN)]

@@ -16,7 +16,7 @@ pub(super) struct Buffer {
     pub(super) head: Option<Position>,
     /// A recent position of the local copy. If `head` is older, the decoder is lagging.
     pub(super) applied: Option<Position>,
-    /// Why the copy may be missing transactions.
+    /// The reason why the copy may be missing transactions.
     pub(super) stale: Option<&'static str>,
     /// Consumers get this failure once the decoder has ended.
     pub(super) ended: Option<Failure>,

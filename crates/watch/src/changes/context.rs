@@ -181,7 +181,7 @@ impl Limiter {
     }
 }
 
-/// Why a stream does not continue on this node.
+/// The reason why a stream does not continue on this node.
 #[derive(Debug, derive_more::From)]
 pub(super) enum Stop {
     Forward(Forward),

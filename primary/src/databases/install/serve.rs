@@ -156,7 +156,7 @@ fn busy(why: &'static str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [(RETRY_AFTER, "1")], why).into_response()
 }
 
-/// Why sending an image was aborted. The receiver only sees that the body ends early.
+/// The reason why sending an image was aborted. The receiver only sees that the body ends early.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
     #[error("the receiver took nothing for {STALL_MAX:?}, or is gone")]

@@ -14,7 +14,7 @@ use tidemark_protocol::{LocalId, Position};
 use super::Repairer;
 use crate::databases::error::DatabasesError;
 
-/// Why a damaged copy could not be rebuilt from the history.
+/// The reason why a damaged copy could not be rebuilt from the history.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FromHistoryError {
     #[error("it keeps no history")]

@@ -51,7 +51,7 @@ struct Entry {
     /// The number expected on the transaction's next request.
     number: u32,
     since: Instant,
-    /// When the last step ended.
+    /// The time when the last step ended.
     used: Instant,
     /// The transaction's state between steps. `None` while a step runs.
     idle: Option<ReadState>,

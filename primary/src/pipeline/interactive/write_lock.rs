@@ -101,7 +101,7 @@ struct OpenTransaction {
     /// The number expected on the transaction's next request.
     number: u32,
     since: Instant,
-    /// When the last step ended.
+    /// The time when the last step ended.
     used: Instant,
     _registration: Registration,
 }

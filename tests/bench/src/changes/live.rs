@@ -133,7 +133,7 @@ pub(super) async fn fan_out(args: &Args) -> anyhow::Result<String> {
     ))
 }
 
-/// When the index on channels was created.
+/// The time when the index on channels was created.
 #[derive(Clone, Copy)]
 pub(super) enum Index {
     /// The index was created after the rows, so its pages are full and most inserts split one.

@@ -105,7 +105,7 @@ struct Session {
 
 struct Request {
     invoked: Moment,
-    /// When the successful response arrived. `None` if none did.
+    /// The time when the successful response arrived. `None` if none did.
     known: Option<Moment>,
     reach: Progress,
 }

@@ -57,7 +57,7 @@ pub(super) struct Answer {
     pub(super) json: Value,
 }
 
-/// Why a request failed.
+/// The reason why a request failed.
 #[derive(Debug)]
 pub(super) enum ApiError {
     /// No connection could be made.

@@ -51,7 +51,7 @@ struct Expected {
     states: Vec<(String, Vec<u64>)>,
 }
 
-/// Why the client stops using a database name.
+/// The reason why the client stops using a database name.
 enum Stop {
     /// An operation was legitimately rejected, but an earlier attempt may still take effect.
     Uncertain,

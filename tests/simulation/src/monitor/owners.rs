@@ -16,7 +16,7 @@ type Statuses = BTreeMap<String, NodeStatus>;
 
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    /// When each present conflict began.
+    /// The time when each present conflict began.
     conflicts: BTreeMap<String, u64>,
     cells: BTreeMap<DatabaseId, CellId>,
     /// How often a database was seen in another cell than before.

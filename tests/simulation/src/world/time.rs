@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tidemark_protocol::env::{Clock, Random};
 
-/// When simulations begin: 2026-01-01, in milliseconds.
+/// The time when simulations begin: 2026-01-01, in milliseconds.
 const BEGINNING_MS: u64 = 1_767_225_600_000;
 
 /// The time of the simulation, for all nodes.

@@ -44,7 +44,7 @@ struct ThreadAccount {
     left_over: Cell<i64>,
     /// The reserved bytes, or `None` outside a node. `ManuallyDrop`, as a thread-local without a destructor is faster.
     reservation: ManuallyDrop<Cell<Option<Reservation<&'static Pool>>>>,
-    /// Why the last statement got no more memory.
+    /// The reason why the last statement got no more memory.
     refused: Cell<Option<NoMemory>>,
 }
 

@@ -16,7 +16,7 @@ pub(super) struct CachedRights {
     pub(super) rights: Rights,
     /// The permissions that the token would have if the database had no restrictions.
     pub(super) granted: Rights,
-    /// Why `rights` is less than `granted`.
+    /// The reason why `rights` is less than `granted`.
     reason: Option<Reason>,
 }
 

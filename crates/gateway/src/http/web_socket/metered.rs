@@ -27,7 +27,7 @@ const IDLE_BUFFER_BYTES_MAX: u64 = 4096;
 const GRACE: Duration = Duration::from_secs(10);
 const BYTES_PER_MS_MIN: u64 = 32;
 
-/// Why a large message is not read.
+/// The reason why a large message is not read.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     #[error("a large message came before a hello was accepted")]

@@ -31,7 +31,7 @@ tokio::task_local! {
 /// The state of one HTTP/2 stream. It lives until the last chunk of the response is written or dropped.
 pub(super) struct Stream {
     slot: Mutex<ConnectionState>,
-    /// When the last chunk was passed to hyper. `None` while the node produces the next one.
+    /// The time when the last chunk was passed to hyper. `None` while the node produces the next one.
     waits_for_client_since: Mutex<Option<Instant>>,
     _alive: oneshot::Sender<()>,
 }

@@ -24,7 +24,7 @@ pub(crate) struct Watcher {
     entry: EntryId,
     run_max: Option<Duration>,
     socket: Arc<Notify>,
-    /// Why the table has ended the watch.
+    /// The reason why the table has ended the watch.
     pub(crate) refusal: OnceLock<Failure>,
     /// This watcher's share of the rows read by reruns, until the socket collects it.
     pub(crate) rows_read: AtomicU64,

@@ -93,7 +93,7 @@ impl Corpus {
 }
 
 impl Request {
-    /// Why the responses may differ at the JSON path `place`. The longest matching prefix wins.
+    /// Returns the reason why the responses may differ at the JSON path `place`. The longest matching prefix wins.
     pub(super) fn reason(&self, place: &str) -> Option<&str> {
         let fits = self.differs.iter().filter(|d| place.starts_with(&d.place));
         let narrowest = fits.max_by_key(|differs| differs.place.len());
