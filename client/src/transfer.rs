@@ -96,7 +96,7 @@ pub enum JobStatus {
     Active,
     /// The job succeeded.
     Complete,
-    /// The job failed, and changed nothing.
+    /// The job failed. It changed nothing, unless its error says that an import may have taken effect.
     Error,
 }
 

@@ -203,7 +203,6 @@ pub(crate) fn request(database: LocalId, sql: &str) -> Execute {
         rules: Rules::Request,
 
         run_max: None,
-        retry: None,
         connection: None,
     }
 }

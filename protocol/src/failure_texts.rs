@@ -75,6 +75,22 @@ pub fn is_doubtful_time(failure: &Failure) -> bool {
     failure.message.contains(WRONG_CLOCK)
 }
 
+const LATE_RETRY: &str =
+    "this retry did not run, because the cluster may have forgotten its first try";
+
+/// Returns the error for a retry whose request id may be forgotten.
+pub fn late_retry(age_seconds: u64) -> Failure {
+    let text = format!(
+        "{LATE_RETRY} of {age_seconds} s ago: look at the data to learn whether that took effect"
+    );
+    Failure::new(FailureKind::Unknown, text)
+}
+
+/// Recognises [`late_retry`] in the report of an import, which has no kind of failure.
+pub fn is_late_retry(message: &str) -> bool {
+    message.contains(LATE_RETRY)
+}
+
 const NO_APP: &str = "This node has no such app";
 const NO_KEY: &str = "This node does not have the token's key yet: try again";
 const USER_LIMIT: &str = "This user has reached the limit of";
@@ -204,6 +220,12 @@ mod tests {
             "bad_request: the state of database 11111111-2222-4333-8444-555555555555 at noon cannot be told, because the \
              leader's clock was wrong when transactions near that time were recorded: name the state by its bookmark, which \
              `tidemark db history` lists. A new branch has right times again",
+        );
+        check(
+            &late_retry(90),
+            |it| is_late_retry(&it.message),
+            "unknown: this retry did not run, because the cluster may have forgotten its first try of 90 s ago: look at the \
+             data to learn whether that took effect",
         );
         check(
             &no_app(),

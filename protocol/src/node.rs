@@ -48,6 +48,8 @@ pub struct Call {
     pub limit: Duration,
     /// The request's idempotency key, if any. Retries with the same id take effect only once.
     pub request: Option<RequestId>,
+    /// The age of the request, if an earlier try may have run.
+    pub retry: Option<Retry>,
 }
 
 /// A request to run statements as one transaction.
@@ -73,8 +75,6 @@ pub struct Execute {
     pub rules: Rules,
     /// Limits how long SQLite may work on the statements; waiting does not count.
     pub run_max: Option<Duration>,
-    /// The age of the request, if the client says that an earlier try may have run.
-    pub retry: Option<Retry>,
     /// The state of the client's connection. `None`: it has none, and the request runs as on a new one.
     pub connection: Option<ConnectionState>,
 }
@@ -93,7 +93,6 @@ impl Execute {
             form: ValueForm::D1,
             rules: Rules::Request,
             run_max: None,
-            retry: None,
             connection: None,
         }
     }

@@ -32,13 +32,14 @@ impl Deadline {
         }
     }
 
-    /// Returns a call with this deadline.
+    /// Returns a call with this deadline, as a first try.
     pub fn call(self, rights: Rights, request: Option<RequestId>) -> Call {
         Call {
             rights,
             expires: self.expires.into_std(),
             limit: self.limit,
             request,
+            retry: None,
         }
     }
 

@@ -274,7 +274,7 @@ async fn begin(
         let caller = gateway.guard.attach(caller);
         let export = Operation::Export(database, dump_options, output);
         let exported = caller
-            .run::<Exported>(export, Deadline::after(EXPORT_TIMEOUT), None)
+            .run::<Exported>(export, Deadline::after(EXPORT_TIMEOUT), None, None)
             .await;
         let exported = exported.map_err(|failure| gateway.explain_if_moved(database, failure));
         writer.lock().end(exported.map(drop));

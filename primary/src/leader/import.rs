@@ -24,7 +24,7 @@ impl Leader<'_> {
         self.check_not_written_before(&handle, Some(request))
             .await?;
         let file = within(deadline, self.open_sql(file)).await??;
-        let written = handle.import(file, call.rights, request, self.term, deadline);
+        let written = handle.import(file, call, self.term, deadline);
         let written = written.await?;
         // Without a commit, nothing proves yet that this node still leads.
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {

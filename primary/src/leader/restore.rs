@@ -203,14 +203,7 @@ impl Leader<'_> {
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
         let deadline = commit_deadline(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
-        let written = handle.restore(
-            state,
-            if_newest,
-            previous,
-            call.request,
-            self.term,
-            deadline,
-        );
+        let written = handle.restore(state, if_newest, previous, Some(call), self.term, deadline);
         let written = written.await?;
         if !written.wrote {
             return unchanged(written.position).await;

@@ -20,8 +20,8 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind, LocalId,
-    PAGE_SIZE, PageNo, Position, RequestId, Rights, Seq, Statement, Term, Transaction,
+    Bookmark, BookmarkKey, Call, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind,
+    LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq, Statement, Term, Transaction,
 };
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -231,24 +231,23 @@ impl DatabaseHandle {
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
-        let name = request.call.request;
+        let call = request.call;
         let execute =
             move |writer: &mut Writer, write| writer.execute(&request, after, deadline, write);
-        self.submit(name, term, deadline, execute).await
+        self.submit(Some(call), term, deadline, execute).await
     }
 
     /// Runs a file of SQL as one transaction.
     pub(crate) async fn import(
         &self,
         file: SqlFile,
-        rights: Rights,
-        request: RequestId,
+        call: Call,
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
         let import =
-            move |writer: &mut Writer, write| writer.import(&file, rights, deadline, write);
-        self.submit(Some(request), term, deadline, import).await
+            move |writer: &mut Writer, write| writer.import(&file, call.rights, deadline, write);
+        self.submit(Some(call), term, deadline, import).await
     }
 
     /// Restores a past state in one transaction. `answer` builds the response from the position before the restore.
@@ -257,14 +256,14 @@ impl DatabaseHandle {
         past: impl Into<PastPages>,
         if_newest: Option<Position>,
         answer: impl FnOnce(Position) -> Vec<u8> + Send + 'static,
-        request: Option<RequestId>,
+        call: Option<Call>,
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
         let past = past.into();
         let restore =
             move |writer: &mut Writer, write| writer.restore(&past, if_newest, answer, write);
-        self.submit(request, term, deadline, restore).await
+        self.submit(call, term, deadline, restore).await
     }
 
     /// Writes the first transaction of a branch, unless it has one.
@@ -278,14 +277,15 @@ impl DatabaseHandle {
         self.submit(None, term, deadline, fill).await
     }
 
-    /// Queues a write and waits for its result.
+    /// Queues a write and waits for its result. `call` has the request id and the age of a write that a client may retry.
     async fn submit(
         &self,
-        request: Option<RequestId>,
+        call: Option<Call>,
         term: Term,
         deadline: Deadline,
         run: impl FnOnce(&mut Writer, PendingWrite) + Send + 'static,
     ) -> Result<WriteResult, Failure> {
+        let request = call.and_then(|it| it.request);
         let Deadline { expires, limit } = deadline;
         let nothing_happened = || {
             let text = format!(
@@ -303,6 +303,7 @@ impl DatabaseHandle {
         let (answer, outcome) = oneshot::channel();
         let mut write = PendingWrite {
             request,
+            retry: call.and_then(|it| it.retry),
             term,
             waiter: Waiter {
                 answer,

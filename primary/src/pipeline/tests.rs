@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidemark_consensus::testing::{close_fence, depose, wait_until};
-use tidemark_consensus::{Command, Proposed};
+use tidemark_consensus::{Command, Proposed, RequestTable};
 use tidemark_host::budget::{Holder, Sizes};
 use tidemark_host::{Deadline, DiskPath, TempDir, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
-    Bookmark, Execute, Executed, FailureKind, Position, ReadContract, RequestId, Seq, Sql, Term,
-    Transaction,
+    Admin, Bookmark, Execute, Executed, FailureKind, Moment, Operation, Position, ReadContract,
+    RequestId, Retry, Seq, Sql, Term, Transaction,
 };
 use tidemark_replication::After;
 use tokio::runtime::Runtime;
@@ -26,7 +26,7 @@ use super::interactive::{StepOutcome, StepRunner};
 use crate::calls::{Operations, call, sent};
 use crate::testing::{
     DEADLINE, Fixed, Gate, INSERT, TABLE, database, database_in, request, serving_after, start,
-    start_on, start_with_database, start_within, write,
+    start_on, start_ticking, start_with_database, start_within, write,
 };
 use crate::voter::Primary;
 
@@ -95,6 +95,65 @@ async fn write_admitted_in_an_older_term_is_refused_in_a_newer_one() {
     assert_eq!(stale, Err(FailureKind::Unavailable));
     let nothing = write(&handle, "DELETE FROM t WHERE n = 7", later).await;
     assert_eq!(nothing, Ok(before), "nothing happened");
+    drop(handle);
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_that_a_full_request_table_may_have_forgotten_does_not_run() {
+    let (directory, uploads) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let primary = start_ticking(directory.path()).await;
+    let handle = database(&primary).await;
+    let term = serving_after(&primary, Term(0)).await;
+    let empty = write(&handle, TABLE, term).await.unwrap();
+    let uuid = handle.id().uuid_if_first();
+    let key = *primary.catalogue.get().unwrap().bookmark_key();
+    let past = Moment::Bookmark(Bookmark::issue(&key, uuid, empty));
+    let file = uploads.path().join("import.sql");
+    file.write(INSERT).unwrap();
+    let now_ms = || primary.context.environment.clock.unix_ms();
+
+    // Returns whether the request changed the database, and how it failed.
+    let send = async |kind: &str, id: u8, age_ms: Option<u64>| {
+        // This row gives a restore something to undo.
+        let before = write(&handle, INSERT, term).await.unwrap();
+        let mut sql = request(handle.id(), INSERT);
+        let sent_ms = now_ms();
+        sql.call.request = Some(RequestId::from_bytes([id; 16]));
+        sql.call.retry = age_ms.map(|age_ms| Retry { age_ms, sent_ms });
+        let import = Operation::Import(uuid, Arc::new(file.open().unwrap()));
+        let restore = Operation::Restore(uuid, past, None);
+        let failure = match kind {
+            "import" => primary.perform(sql.call, import).await.err(),
+            "restore" => primary.perform(sql.call, restore).await.err(),
+            _ => primary.execute(sql).await.err(),
+        };
+        let changed = handle.database().position() != Some(before);
+        (changed, failure.map(|it| it.kind))
+    };
+    let (ran, repeated) = ((true, None), (false, None));
+    let unknown = (false, Some(FailureKind::Unknown));
+    let late = Some(300_000);
+    let kinds = [("sql", 10), ("import", 20), ("restore", 30)];
+    for (kind, id) in kinds {
+        assert_eq!(
+            send(kind, id, late).await,
+            ran,
+            "{kind}: the table has room"
+        );
+    }
+
+    let full = RequestTable::full_for_test(empty, now_ms() - 10_000);
+    let small = handle.with_requests(|it| std::mem::replace(it, full));
+    let small = small.await.unwrap();
+    for (kind, id) in kinds {
+        assert_eq!(send(kind, id, late).await, unknown, "{kind}: forgotten");
+        assert_eq!(send(kind, id + 1, None).await, ran, "{kind}: a first try");
+        assert_eq!(send(kind, id + 1, late).await, repeated, "{kind}: kept");
+        assert_eq!(send(kind, id + 2, Some(0)).await, ran, "{kind}: in time");
+    }
+    // The voter saves the table when it stops, which takes long for a full one.
+    handle.with_requests(|it| *it = small).await.unwrap();
     drop(handle);
     primary.stop().await;
 }

@@ -18,8 +18,8 @@ use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, 
 use tidemark_host::{Deadline, DiskPath, eager};
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
-    DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Rules, Seq, Term,
-    Transaction,
+    DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Retry, Rules, Seq,
+    Term, Transaction,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -67,6 +67,8 @@ impl Waiter {
 #[derive(Debug)]
 pub(crate) struct PendingWrite {
     pub(super) request: Option<RequestId>,
+    /// The age of the request, if an earlier try may have run.
+    pub(super) retry: Option<Retry>,
     /// The term in which the leader admitted the write.
     pub(super) term: Term,
     pub(super) waiter: Waiter,
@@ -200,13 +202,28 @@ impl Writer {
         self.check();
     }
 
-    /// Returns the write, or `None` if it is a retry, which gets the result of its earlier try instead.
+    /// Returns the write, or `None` if it is a retry, which gets the result of its earlier try instead. If a full request table
+    /// may have dropped that result, the retry ends with an unknown outcome.
     fn skip_if_retry(&mut self, write: PendingWrite) -> Option<PendingWrite> {
         let Some(waiter) = self.deduplicate(write.request, write.waiter) else {
             write.spans.record_retry();
             return None;
         };
+        if let Err(failure) = self.check_remembered(write.retry) {
+            self.refuse(failure, waiter, write.spans);
+            return None;
+        }
         Some(PendingWrite { waiter, ..write })
+    }
+
+    /// Fails if the request table is full, and no longer reaches back to a retry's first try.
+    fn check_remembered(&self, retry: Option<Retry>) -> Result<(), Failure> {
+        if let Some(retry) = retry
+            && let Some(remembered) = self.requests.lock().span_if_full()
+        {
+            retry.check(self.context.environment.clock.unix_ms(), remembered)?;
+        }
+        Ok(())
     }
 
     /// Adds an executed write to the batch, or refuses one that failed.
@@ -334,11 +351,6 @@ impl Writer {
         self.check_may_run(term)?;
         fail::fail_point!("primary::before_execute");
         let stamp = self.stamp(request.call.request, after);
-        if let Some(retry) = request.retry
-            && let Some(remembered) = self.requests.lock().span_if_full()
-        {
-            retry.check(stamp.proposed_at_ms, remembered)?;
-        }
         let control = Control::until(deadline.expires.into_std()).within(request.run_max);
         let (owner, served_by) = (&mut self.owner, &self.context.served_by);
         let (rules, rights, statements) = (request.rules, request.call.rights, &request.statements);

@@ -132,7 +132,6 @@ pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Exec
         form: ValueForm::Exact,
         rules: Rules::Request,
         run_max: None,
-        retry: None,
         connection: None,
     }
 }

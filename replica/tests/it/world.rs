@@ -330,7 +330,6 @@ pub fn request(sql: &str, read: ReadContract) -> Execute {
         rules: Rules::Request,
 
         run_max: None,
-        retry: None,
         connection: None,
     }
 }

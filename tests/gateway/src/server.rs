@@ -40,11 +40,13 @@ impl Random for Counting {
 }
 
 /// Every request runs at this moment: 2026-01-01T00:30:00Z.
+pub const NOW_MS: u64 = 1_767_227_400_000;
+
 struct StoppedClock;
 
 impl Clock for StoppedClock {
     fn unix_ms(&self) -> u64 {
-        1_767_227_400_000
+        NOW_MS
     }
 }
 

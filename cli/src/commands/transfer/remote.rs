@@ -19,6 +19,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::env::Clock as _;
+use tidemark_protocol::failure_texts::is_late_retry;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
@@ -163,7 +164,12 @@ impl Remote {
                     return Ok(result["final_bookmark"].as_str().map(str::to_owned));
                 }
                 Some(JobStatus::Error) => {
-                    return Err(Refused(report.error.unwrap_or_default()).into());
+                    let error = report.error.unwrap_or_default();
+                    if is_late_retry(&error) {
+                        // An earlier try may have taken effect, so the outcome is unknown.
+                        bail!("{error}");
+                    }
+                    return Err(Refused(error).into());
                 }
                 // The node that had the file does not lead any more.
                 Some(JobStatus::Active) | None => {}

@@ -271,6 +271,22 @@ impl RequestTable {
         (count >= COUNT_MAX).then(|| Duration::from_millis(span_ms))
     }
 
+    /// Returns a table that is full of placeholders from the time `at_ms`. It spares a test a million writes.
+    #[doc(hidden)]
+    pub fn full_for_test(position: Position, at_ms: u64) -> Self {
+        let mut table = Self::default();
+        let outcome = CommittedRequest {
+            position,
+            answer: None,
+            at_ms,
+        };
+        let placeholder = (RequestId::from_bytes([0xff; 16]), outcome);
+        for _ in 0..COUNT_MAX {
+            table.order.push_back(placeholder.clone());
+        }
+        table
+    }
+
     /// Adds the request of a committed transaction, or those that it brings from another cell.
     pub fn note(&mut self, transaction: &Transaction) {
         if let Some(request) = transaction.header().request {

@@ -403,7 +403,7 @@ async fn write(
         ),
     };
     let exported = caller
-        .run::<node::Exported>(export, Deadline::after(limit), None)
+        .run::<node::Exported>(export, Deadline::after(limit), None, None)
         .await;
     let Sink { writer, error, .. } = std::mem::take(&mut *sink.lock());
     if let Some(error) = error {

@@ -26,7 +26,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::convert::{ConversionReport, SourceFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, Operation, RequestId};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId, Retry};
 use tidemark_router::forwarder::Effect;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -251,9 +251,10 @@ fn begin(
         return Ok(StartOutcome::Busy);
     }
     let permit = transfers.enter()?;
-    let Some(upload) = state.links.begin(database, etag, call.options.request, now) else {
+    let Some(mut upload) = state.links.begin(database, etag, call.options.request, now) else {
         return Ok(StartOutcome::NoFile);
     };
+    upload.retry = upload.retry.or(call.options.retry);
     let Ok(job) = state.imports.begin(database, etag, at, now) else {
         return Ok(StartOutcome::Busy);
     };
@@ -278,7 +279,11 @@ async fn run(
     source: Option<SourceFile>,
     job: JobId,
 ) {
-    let (file, request) = (upload.file, upload.request);
+    let (file, request, retry) = (upload.file, upload.request, upload.retry);
+    let this_try = Retry {
+        age_ms: 0,
+        sent_ms: gateway.environment.clock.unix_ms(),
+    };
     // Cap a retry's deadline. Once the first attempt's request id has expired, the retry could import the file twice.
     let until = upload.begun.map_or(JOB_TIMEOUT, |begun| {
         (begun + DEDUP_TIME_MIN).saturating_duration_since(Instant::now())
@@ -300,7 +305,16 @@ async fn run(
                     .imports
                     .add_message(job, text)
             };
-            execute(gateway, caller, database, file, request, deadline, warn).await
+            execute(
+                gateway,
+                caller,
+                database,
+                file,
+                (request, retry),
+                deadline,
+                warn,
+            )
+            .await
         }
         Some(source) => {
             convert_and_execute(
@@ -308,7 +322,7 @@ async fn run(
                 caller,
                 database,
                 (file, source),
-                request,
+                (request, retry),
                 deadline,
                 job,
             )
@@ -318,7 +332,7 @@ async fn run(
     match &outcome {
         Ok(Imported { num_queries, .. }) => info!(%database, %request, num_queries, "import ended"),
         // Do not log SQLite's message: it quotes user data, which would stay in the log file after the database is erased.
-        Err(failure) if failure.kind == tidemark_protocol::FailureKind::Sql => {
+        Err(failure) if failure.kind == FailureKind::Sql => {
             warn!(%database, %request, kind = failure.kind.name(), "import failed")
         }
         Err(failure) => {
@@ -327,10 +341,14 @@ async fn run(
     }
     let mut state = gateway.transfers.state.lock();
     // Keep the file after a retryable failure: the retry needs no upload, and takes effect only once.
-    if !outcome
-        .as_ref()
-        .is_err_and(|failure| failure.kind.retryable())
+    if let Err(failure) = &outcome
+        && failure.kind.retryable()
     {
+        let in_doubt = (failure.kind == FailureKind::Unknown).then_some(this_try);
+        state
+            .links
+            .set_retry(database, etag, request, retry.or(in_doubt));
+    } else {
         state.links.remove(database, etag, request);
     }
     if let Ok(imported) = &outcome {
@@ -353,7 +371,7 @@ async fn convert_and_execute(
     caller: &Caller<'_>,
     database: DatabaseId,
     (file, source): (Arc<SpoolFile>, SourceFile),
-    request: RequestId,
+    request: (RequestId, Option<Retry>),
     deadline: Duration,
     job: JobId,
 ) -> Result<Imported, Failure> {
@@ -380,7 +398,7 @@ async fn execute(
     caller: &Caller<'_>,
     database: DatabaseId,
     file: Arc<SpoolFile>,
-    request: RequestId,
+    (request, retry): (RequestId, Option<Retry>),
     deadline: Duration,
     warn: impl FnOnce(&str),
 ) -> Result<Imported, Failure> {
@@ -396,7 +414,7 @@ async fn execute(
     }
     let import = Operation::Import(database, Arc::new(file));
     let answer = caller
-        .run(import, Deadline::after(deadline), Some(request))
+        .run(import, Deadline::after(deadline), Some(request), retry)
         .await?;
     // Until here the file counts against the spool's limits.
     drop(spooled);

@@ -195,6 +195,7 @@ fn links_and_files_last_until_their_time() {
         file: "up",
         request: request(1),
         begun: None,
+        retry: None,
         expires: end,
     };
     assert!(links.put(slot(1, end), upload.clone()));
@@ -225,6 +226,7 @@ fn second_upload_of_a_file_leaves_the_first_with_its_request() {
             file: number,
             request: request(number),
             begun: None,
+            retry: None,
             expires: slot.expires,
         };
         assert_eq!(links.put(slot, upload), number == 1);
@@ -246,6 +248,7 @@ fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten()
         file: "up",
         request: request(1),
         begun: None,
+        retry: None,
         expires: slot.expires,
     };
     assert!(links.put(slot, upload));

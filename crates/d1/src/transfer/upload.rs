@@ -149,6 +149,7 @@ async fn take(
         file,
         request: gateway.forwarder.new_request_id(),
         begun: None,
+        retry: None,
         expires: slot.expires,
     };
     if transfers.state.lock().links.put(slot, upload) {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use tidemark_protocol::{DatabaseId, RequestId};
+use tidemark_protocol::{DatabaseId, RequestId, Retry};
 use tokio::time::Instant;
 
 use super::{Etag, RETRY_WINDOW, Secret};
@@ -38,6 +38,8 @@ pub(crate) struct Upload<F> {
     pub(crate) request: RequestId,
     /// The time when its import was first tried.
     pub(crate) begun: Option<Instant>,
+    /// The age of the first try that may have run, if there was one. D1's clients do not send it with a retry.
+    pub(crate) retry: Option<Retry>,
     pub(crate) expires: Instant,
 }
 
@@ -115,6 +117,20 @@ impl<F: Clone> Links<F> {
             upload.expires = upload.expires.min(now + RETRY_WINDOW);
         }
         Some(upload.clone())
+    }
+
+    /// Sets [`Upload::retry`], if the upload still belongs to the import with this request id.
+    pub(crate) fn set_retry(
+        &mut self,
+        database: DatabaseId,
+        etag: Etag,
+        request: RequestId,
+        retry: Option<Retry>,
+    ) {
+        let upload = self.uploads.get_mut(&(database, etag));
+        if let Some(upload) = upload.filter(|it| it.request == request) {
+            upload.retry = retry;
+        }
     }
 
     /// Removes an upload, if it still belongs to the import with this request id.

@@ -351,6 +351,7 @@ impl WriteLock<'_> {
         self.writer.lock.abandoned = 0;
         let write = PendingWrite {
             request: Some(name),
+            retry: None,
             term,
             waiter: Waiter {
                 answer,

@@ -146,6 +146,25 @@ async fn an_import_is_in_doubt_only_if_one_of_its_tries_may_have_run() {
     assert!(is_unknown(2, StatusCode::BAD_GATEWAY).await);
 }
 
+/// `import --create` deletes its database after any failure whose outcome is known.
+#[tokio::test]
+async fn an_import_that_the_node_ends_as_a_late_retry_is_in_doubt() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let answer = |_: String| async {
+        let error = tidemark_protocol::failure_texts::late_retry(90).message;
+        json!({ "result": { "status": "error", "error": error } }).to_string()
+    };
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let access = TokenArgs::default().access().unwrap();
+    let remote = Remote::new(&[url], &access, "shop").unwrap();
+    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
+    let ended = remote
+        .import("file", &script, RequestId::from_bytes([1; 16]))
+        .await;
+    assert!(ended.unwrap_err().is::<OutcomeUnknown>());
+}
+
 #[test]
 fn time_in_which_the_machine_slept_counts() {
     let mut first = AttemptTime::after(None).unwrap();

@@ -1,5 +1,8 @@
 //! An import runs once, whatever the client repeats.
 
+use tidemark_protocol::Retry;
+use tidemark_test_gateway::server::NOW_MS;
+
 use super::*;
 
 #[tokio::test]
@@ -106,6 +109,59 @@ async fn upload_tried_again_through_another_node_keeps_its_request_id() {
     assert_eq!(ended["status"], json!("complete"), "{ended}");
     let [first, second] = leader.scripts().try_into().unwrap();
     assert_eq!(first.call.request, second.call.request);
+}
+
+#[tokio::test]
+async fn upload_is_a_retry_only_after_a_try_that_may_have_run() {
+    let world = World::leading().await;
+    world.upload(SQL.as_bytes()).await;
+    let (not_run, unknown) = (FailureKind::Overloaded, FailureKind::Unknown);
+    let retry = Some(Retry {
+        age_ms: 0,
+        sent_ms: NOW_MS,
+    });
+    for (expected, end) in [
+        (None, not_run),
+        (None, unknown),
+        (retry, not_run),
+        (retry, unknown),
+    ] {
+        world
+            .node
+            .script_files([Reply::Fail(Failure::new(end, "failed"))]);
+        assert_eq!(world.ingest(SQL.as_bytes()).await["status"], json!("error"));
+        assert_eq!(world.scripts().pop().unwrap().call.retry, expected);
+    }
+}
+
+#[tokio::test]
+async fn age_of_a_retried_import_or_restore_reaches_the_leader() {
+    let leader = World::leading().await;
+    let follower = World::behind(&leader).await;
+    let retry = Retry {
+        age_ms: 1500,
+        sent_ms: NOW_MS,
+    };
+    let send = async |action: &str, body: String| {
+        let path = format!("{DATABASES}/shop/{action}");
+        let post = follower.post(&path, body);
+        post.header("tidemark-retry", &retry.to_string())
+            .await
+            .result()
+    };
+    let late = || Reply::Fail(Failure::new(FailureKind::Unknown, "too late"));
+    leader.node.script_files([late(), late()]);
+    follower.upload(SQL.as_bytes()).await;
+    let init = json!({ "action": "init", "etag": etag(SQL.as_bytes()) });
+    send("import", init.to_string()).await;
+    // The upload keeps the age for a try that lacks the header.
+    follower.ingest(SQL.as_bytes()).await;
+    let [first, second] = leader.scripts().try_into().unwrap();
+    assert_eq!([first.call.retry, second.call.retry], [Some(retry); 2]);
+
+    let restore = format!("time_travel/restore?bookmark={}", bookmark());
+    send(&restore, String::new()).await;
+    assert_eq!(leader.node.restored()[0].1.retry, Some(retry));
 }
 
 #[tokio::test]

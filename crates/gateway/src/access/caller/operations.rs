@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{Exposes, OperationResult, Rule, Target};
 use tidemark_protocol::{
-    Call, DatabaseId, Failure, FailureKind, Operation, RequestId, Right, Rights,
+    Call, DatabaseId, Failure, FailureKind, Operation, RequestId, Retry, Right, Rights,
 };
 use tidemark_router::outcome::await_outcome;
 
@@ -24,7 +24,7 @@ impl Caller<'_> {
         options: &RequestOptions,
     ) -> Result<T, Failure> {
         let performed = self
-            .perform(operation, options.work_deadline()?, None)
+            .perform(operation, options.work_deadline()?, None, None)
             .await;
         performed.map(OperationResult::into_result)
     }
@@ -35,8 +35,13 @@ impl Caller<'_> {
         operation: Operation,
         options: &RequestOptions,
     ) -> Result<T, Failure> {
-        self.run(operation, options.work_deadline()?, options.request)
-            .await
+        self.run(
+            operation,
+            options.work_deadline()?,
+            options.request,
+            options.retry,
+        )
+        .await
     }
 
     /// Like [`Self::change`], for a job that has a deadline of its own.
@@ -45,8 +50,12 @@ impl Caller<'_> {
         operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
+        retry: Option<Retry>,
     ) -> Result<T, Failure> {
-        let performed = await_outcome(deadline.limit, self.perform(operation, deadline, request));
+        let performed = await_outcome(
+            deadline.limit,
+            self.perform(operation, deadline, request, retry),
+        );
         performed.await.map(OperationResult::into_result)
     }
 
@@ -55,6 +64,7 @@ impl Caller<'_> {
         mut operation: Operation,
         deadline: Deadline,
         request: Option<RequestId>,
+        retry: Option<Retry>,
     ) -> BoxFuture<'_, Result<OperationResult, Failure>> {
         Box::pin(async move {
             let sent = count_output(&mut operation);
@@ -65,7 +75,8 @@ impl Caller<'_> {
                 // Pass on the permissions for the template, since only the leader can check whether it is suspended.
                 rights = Some(self.rights_for_name(&from.template));
             }
-            let call = deadline.call(rights.unwrap_or(Rights::NONE), request);
+            let mut call = deadline.call(rights.unwrap_or(Rights::NONE), request);
+            call.retry = retry;
             self.check_rule(rule, call).await?;
             let event = rule
                 .event

@@ -35,13 +35,13 @@ impl Caller<'_> {
         request: Option<RequestId>,
         options: &RequestOptions,
     ) -> Result<Execute, Failure> {
-        let call = self.call(database, options.left()?, request);
+        let mut call = self.call(database, options.left()?, request);
+        call.retry = options.retry;
         Ok(Execute {
             read: options.read,
             freshness: options.freshness,
             on_miss: options.on_miss,
             form: options.form,
-            retry: options.retry,
             ..Execute::new(call, database, statements)
         })
     }
