@@ -19,6 +19,10 @@ mod patch;
 unsafe extern "C" {
     /// Returns 1. A program that calls this function fails to link with an unpatched libSQL.
     pub safe fn tidemark_libsql_is_patched() -> std::ffi::c_int;
+
+    /// Returns 1 if this call of a SQL function must give the result of earlier releases, because a table stores such
+    /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
+    pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;
 }
 
 /// The destructor that tells SQLite that a value outlives its use.

@@ -182,6 +182,12 @@ impl Call<'_> {
             .map(|bytes| CStr::from_bytes_until_nul(bytes).map_or(bytes, CStr::to_bytes)))
     }
 
+    /// Whether this call must give the result of earlier releases, because a table stores such results.
+    pub(super) fn keeps_old_results(&self) -> bool {
+        // SAFETY: the context lives during the call.
+        unsafe { c::tidemark_keeps_old_results(self.context) != 0 }
+    }
+
     pub(super) fn count(&self) -> usize {
         self.values.len()
     }

@@ -98,7 +98,8 @@ pub(super) unsafe fn add_to(connection: *mut c::sqlite3) -> Result<(), Code> {
 }
 
 impl Math {
-    fn evaluate(self, arguments: &[Number]) -> Option<Number> {
+    /// With `keeps_old_results`, a logarithm to a base below 1 is NULL, as in earlier releases.
+    fn evaluate(self, arguments: &[Number], keeps_old_results: bool) -> Option<Number> {
         let result = match (self, arguments) {
             (Self::Constant(value), []) => value,
             (Self::One(f), [x]) => f(x.real()),
@@ -107,7 +108,10 @@ impl Math {
             (Self::Rounding(f), [Number::Real(x)]) => f(*x),
             (Self::Logarithm(f), [x]) => f(x.above_zero()?),
             (Self::LogarithmToBase, [base, x]) => {
-                let base = Number::Real(base.above_zero()?.ln()).above_zero()?;
+                let base = base.above_zero()?.ln();
+                if base == 0.0 || (base < 0.0 && keeps_old_results) {
+                    return None;
+                }
                 x.above_zero()?.ln() / base
             }
             _ => return None,
@@ -152,9 +156,10 @@ unsafe extern "C" fn x_call(
                 _ => return, // NULL
             };
         }
+        let keeps_old_results = c::tidemark_keeps_old_results(context) != 0;
         match numbers
             .get(..count)
-            .and_then(|numbers| math.evaluate(numbers))
+            .and_then(|numbers| math.evaluate(numbers, keeps_old_results))
         {
             Some(Number::Integer(value)) => c::sqlite3_result_int64(context, value),
             Some(Number::Real(value)) => c::sqlite3_result_double(context, value),

@@ -10,8 +10,8 @@ pub(super) static FUNCTIONS: [Function; 2] = [
     Function::deterministic(c"unistr", 1, unistr),
 ];
 
-/// Joins the other arguments with the first as separator, skipping NULLs and empty strings. SQLite keeps empty strings since 3.50.2,
-/// but existing indexes and stored columns may depend on the old behaviour.
+/// Joins the other arguments with the first as separator, skipping NULLs. Where a table stores its results, it also skips empty
+/// strings, as SQLite did before 3.50.2.
 fn concat_ws(call: &Call<'_>) -> Result<Outcome, Failure> {
     let arguments = (0..call.count()).map(|index| call.bytes(index));
     let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
@@ -29,7 +29,7 @@ fn concat_ws(call: &Call<'_>) -> Result<Outcome, Failure> {
         .iter()
         .flatten()
         .copied()
-        .filter(|part| !part.is_empty())
+        .filter(|part| !part.is_empty() || !call.keeps_old_results())
         .collect();
     let between = separator.len() * parts.len().saturating_sub(1);
     if between + parts.iter().map(|part| part.len()).sum::<usize>() > call.value_bytes_max() {

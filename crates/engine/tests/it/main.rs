@@ -38,6 +38,7 @@ mod rights;
 mod rules;
 mod scripts;
 mod sqld_functions;
+mod stored_results;
 mod support;
 mod temporary;
 mod tries;

@@ -2,6 +2,8 @@
 //!
 //! A literal between 1.8446744073709550592eN and 1.8446744073709551609eN can be read as about twice its value. It is replaced with
 //! the nearest literal that parses correctly, which differs by less than half the gap between two doubles.
+//!
+//! The parser itself is not patched: an index may hold what it made of a text, by a `CAST`, by arithmetic or by an affinity.
 
 use std::ops::Range;
 
