@@ -1,0 +1,16 @@
+CREATE TABLE t (a INT, b INT)
+CREATE INDEX ab ON t (a, b)
+WITH RECURSIVE s (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 240) INSERT INTO t SELECT nullif(i % 4, 0), i % 3 FROM s
+CREATE TABLE u (x INTEGER PRIMARY KEY)
+INSERT INTO u VALUES (1), (9)
+ANALYZE
+SELECT DISTINCT a FROM t ORDER BY a
+--> [[null], [1], [2], [3]]
+SELECT DISTINCT a FROM t ORDER BY a NULLS LAST
+--> [[1], [2], [3], [null]]
+SELECT DISTINCT a FROM t ORDER BY a DESC NULLS FIRST
+--> [[null], [3], [2], [1]]
+SELECT DISTINCT x, b FROM u LEFT JOIN t ON a = x ORDER BY x, b
+--> [[1, 0], [1, 1], [1, 2], [9, null]]
+SELECT DISTINCT x, a FROM u LEFT JOIN t ON a > x ORDER BY x, a
+--> [[1, 2], [1, 3], [9, null]]
