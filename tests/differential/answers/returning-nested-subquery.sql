@@ -1,0 +1,7 @@
+CREATE TABLE t (n)
+INSERT INTO t VALUES (5), (6), (7) RETURNING (SELECT (SELECT sum(n) FROM t)), (SELECT (SELECT 1))
+--> [[5, 1], [11, 1], [18, 1]]
+UPDATE t SET n = n * 2 RETURNING (SELECT s FROM (SELECT sum(n) AS s FROM t)), EXISTS (SELECT 1 WHERE 12 IN (SELECT n FROM t))
+--> [[23, 0], [29, 1], [36, 1]]
+DELETE FROM t RETURNING (SELECT count(*) FROM t UNION ALL SELECT 9), (SELECT 1 + (SELECT (SELECT min(n) FROM t)))
+--> [[2, 13], [1, 15], [0, null]]
