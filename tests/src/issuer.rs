@@ -6,6 +6,8 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::tokens::assemble;
+
 /// Signs tokens with a key that nodes read from a file.
 #[derive(Debug)]
 pub struct Issuer {
@@ -65,11 +67,8 @@ impl Issuer {
         all.as_object_mut()
             .expect("an object")
             .extend(claims.as_object().cloned().expect("an object"));
-        let signed = [json!({ "alg": "EdDSA", "typ": kind }), all]
-            .map(|it| BASE64_URL_SAFE_NO_PAD.encode(it.to_string()))
-            .join(".");
-        let signature = BASE64_URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));
-        format!("{signed}.{signature}")
+        let header = json!({ "alg": "EdDSA", "typ": kind });
+        assemble(&header, &all, |text| self.pair.sign(text))
     }
 
     /// Returns the SQL that gives a database the named statements of a file.

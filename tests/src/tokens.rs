@@ -87,10 +87,22 @@ impl SigningKey {
         }
         let object = claims.as_object_mut().expect("an object");
         object.retain(|_, value| !value.is_null());
-        let signed = [json!({ "alg": "EdDSA", "typ": "JWT" }), claims]
-            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
-            .join(".");
-        let signature = self.0.sign(signed.as_bytes()).expect("sign a token");
-        format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
+        let header = json!({ "alg": "EdDSA", "typ": "JWT" });
+        assemble(&header, &claims, |text| {
+            self.0.sign(text).expect("sign a token")
+        })
     }
+}
+
+/// Encodes a JSON Web Token. `sign` returns the signature of the encoded header and claims.
+pub(crate) fn assemble<S: AsRef<[u8]>>(
+    header: &Value,
+    claims: &Value,
+    sign: impl FnOnce(&[u8]) -> S,
+) -> String {
+    let signed = [header, claims]
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let signature = BASE64_URL_SAFE_NO_PAD.encode(sign(signed.as_bytes()));
+    format!("{signed}.{signature}")
 }
