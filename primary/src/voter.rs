@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 mod budget_tests;
+mod cell_operations;
 mod copies;
 mod erasure;
 mod export;

@@ -1,7 +1,6 @@
 //! Implements the traits through which the `cells` and `moves` crates use this voter.
 
 pub(crate) mod moves;
-pub(crate) mod operations;
 
 use std::sync::Arc;
 

@@ -21,8 +21,8 @@ use tidemark_protocol::{CellId, Failure, headers, with_causes};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
+use super::cell_operations::VoterDatabases;
 use super::{Primary, erasure, replicas};
-use crate::cells::operations::VoterDatabases;
 use crate::compat::origin_routes;
 use crate::databases::ImageServer;
 use crate::failures::within;
@@ -41,15 +41,7 @@ impl Primary {
             Arc::clone(&self.shipper),
             self.config.cluster_secret.clone(),
         );
-        let voter = Arc::clone(self);
-        let databases = VoterDatabases {
-            history: Arc::clone(&self.history),
-            moves: Arc::clone(&self.moves),
-            take_over_replicas: Box::new(move |cell| {
-                let voter = Arc::clone(&voter);
-                Box::pin(async move { voter.take_over_replicas(cell).await })
-            }),
-        };
+        let databases = VoterDatabases(Arc::clone(self));
         let operations = Operations::new(Arc::clone(&self.resources.cluster), Box::new(databases));
         let mut of_nodes = Router::new()
             .route(STREAM_PATH, get(stream))
