@@ -25,6 +25,7 @@ pub use self::status::{
 pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
 use crate::attributes::Restrictions;
 use crate::bookmark::Bookmark;
+use crate::catalogue::CatalogueEntry;
 use crate::connection_state::ConnectionState;
 use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::{invalid_property, parsed};
@@ -32,6 +33,7 @@ use crate::error::Failure;
 use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
+use crate::position::PAGE_SIZE;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, Tally, ValueForm};
 use crate::retry::Retry;
 use crate::rights::Rights;
@@ -192,6 +194,28 @@ pub struct DatabaseInfo {
     /// Set only in the response to an undeletion, if the history may have lacked the database's last writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lack_writes: bool,
+}
+
+impl DatabaseInfo {
+    /// Describes a database as if it were empty, and as if its cell had always been led from `region`.
+    pub fn of_entry(entry: &CatalogueEntry, cell: Option<CellId>, region: &Region) -> Self {
+        Self {
+            uuid: entry.uuid,
+            name: entry.name.clone(),
+            created_at: entry.created_at.clone(),
+            primary_location_hint: entry.primary_location_hint.clone(),
+            jurisdiction: entry.jurisdiction.clone(),
+            replicated: entry.replicated,
+            size_limit: entry.size_limit,
+            restrictions: entry.attributes.restrictions,
+            file_size: PAGE_SIZE as u64,
+            num_tables: 0,
+            primary_region: region.clone(),
+            first_region: region.clone(),
+            cell,
+            may_lack_writes: false,
+        }
+    }
 }
 
 /// Which databases to list.

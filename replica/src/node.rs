@@ -359,21 +359,14 @@ async fn infos(
                 .region,
         )
     };
-    let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| DatabaseInfo {
-        uuid: entry.uuid,
-        cell: cell(entry.id).map(|cell| cell.id),
-        name: entry.name,
-        created_at: entry.created_at,
-        primary_location_hint: entry.primary_location_hint,
-        jurisdiction: entry.jurisdiction,
-        replicated: entry.replicated,
-        size_limit: entry.size_limit,
-        restrictions: entry.attributes.restrictions,
-        file_size,
-        num_tables,
-        primary_region: far(entry.id).unwrap_or(&primary_region).clone(),
-        first_region: far(entry.id).unwrap_or(&first_region).clone(),
-        may_lack_writes: false,
+    let info = |(entry, (file_size, num_tables)): (CatalogueEntry, (u64, u64))| {
+        let first_region = far(entry.id).unwrap_or(&first_region);
+        DatabaseInfo {
+            file_size,
+            num_tables,
+            primary_region: far(entry.id).unwrap_or(&primary_region).clone(),
+            ..DatabaseInfo::of_entry(&entry, cell(entry.id).map(|cell| cell.id), first_region)
+        }
     };
     Ok(entries.into_iter().zip(sizes).map(info).collect())
 }

@@ -7,9 +7,7 @@ use tidemark_directory::Whereabouts;
 use tidemark_protocol::node::{DatabaseInfo, DatabaseList, ListDatabases};
 use tidemark_protocol::pattern::{MATCHES_MAX, MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Node, PAGE_SIZE,
-};
+use tidemark_protocol::{CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Node};
 
 use crate::cluster::Cluster;
 use crate::failures::unavailable;
@@ -178,22 +176,7 @@ impl Cluster {
             );
             unavailable(text)
         })?;
-        Ok(DatabaseInfo {
-            uuid: entry.uuid,
-            name: entry.name,
-            created_at: entry.created_at,
-            primary_location_hint: entry.primary_location_hint,
-            jurisdiction: entry.jurisdiction,
-            replicated: entry.replicated,
-            size_limit: entry.size_limit,
-            restrictions: entry.attributes.restrictions,
-            file_size: PAGE_SIZE as u64,
-            num_tables: 0,
-            primary_region: region.clone(),
-            first_region: region,
-            cell: Some(cell),
-            may_lack_writes: false,
-        })
+        Ok(DatabaseInfo::of_entry(&entry, Some(cell), &region))
     }
 
     fn require_home(&self) -> Result<(), Failure> {

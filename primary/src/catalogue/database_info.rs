@@ -7,7 +7,7 @@ use tidemark_directory::Listing;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{CatalogueEntry, Failure, LocalId, PAGE_SIZE, Region};
+use tidemark_protocol::{CatalogueEntry, Failure, LocalId, Region};
 
 use super::CatalogueView;
 use super::pending_branch::is_pending;
@@ -24,21 +24,10 @@ pub(crate) fn describe(
     entry: &CatalogueEntry,
     leader_region: Option<Region>,
 ) -> DatabaseInfo {
+    let cell = catalogue.cells().map(|cells| cells.own);
     DatabaseInfo {
-        uuid: entry.uuid,
-        name: entry.name.clone(),
-        created_at: entry.created_at.clone(),
-        primary_location_hint: entry.primary_location_hint.clone(),
-        jurisdiction: entry.jurisdiction.clone(),
-        replicated: entry.replicated,
-        size_limit: entry.size_limit,
-        restrictions: entry.attributes.restrictions,
-        file_size: PAGE_SIZE as u64,
-        num_tables: 0,
         primary_region: leader_region.unwrap_or_else(|| catalogue.primary_region().clone()),
-        cell: catalogue.cells().map(|cells| cells.own),
-        first_region: catalogue.primary_region().clone(),
-        may_lack_writes: false,
+        ..DatabaseInfo::of_entry(entry, cell, catalogue.primary_region())
     }
 }
 
