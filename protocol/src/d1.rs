@@ -14,7 +14,7 @@ pub use account::{ACCOUNT, Account, Membership, TokenStatus, User};
 pub use binding::{parse_binding, write_binding_failure, write_exec_failure};
 pub use database::{
     BranchBody, CreateBody, Database, DatabaseSummary, EditBody, NAME_BYTES_MAX, ReadReplication,
-    ReplicationMode, UndeleteBody, check_name, invalid_property, malformed, parsed,
+    ReplicationMode, UndeleteBody, check_name, invalid_property, is_name_or_id, malformed, parsed,
 };
 pub use envelope::{
     ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, Meta, ResultInfo, StatementResult, Timings,

@@ -1,9 +1,8 @@
 //! A request for a database that begins as a copy of another one, its *template*.
 
 use crate::catalogue::CatalogueEntry;
-use crate::d1::{CreateBody, ReadReplication, check_name, invalid_property};
+use crate::d1::{CreateBody, ReadReplication, invalid_property, is_name_or_id};
 use crate::error::Failure;
-use crate::id::DatabaseId;
 use crate::node::CreateDatabase;
 
 /// A request to create a database from a template, validated as far as is possible without the template.
@@ -24,7 +23,7 @@ impl FromTemplate {
         let name = body.clone().validate()?.name;
         let template = body.template.clone();
         let template = template.ok_or_else(|| invalid_property("template", "Required"))?;
-        if template.parse::<DatabaseId>().is_err() && check_name(&template).is_err() {
+        if !is_name_or_id(&template) {
             return Err(no_template(&template));
         }
         Ok(Self {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Parser;
 use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
-use tidemark_protocol::d1::check_name;
+use tidemark_protocol::d1::is_name_or_id;
 use tidemark_protocol::env::{Clock as _, Random as _};
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{DatabaseId, Right};
@@ -196,7 +196,7 @@ fn listed_database(text: &str) -> Result<String, String> {
 }
 
 fn template(text: &str) -> Result<String, &'static str> {
-    match text.parse::<DatabaseId>().is_ok() || check_name(text).is_ok() {
+    match is_name_or_id(text) {
         true => Ok(text.to_owned()),
         false => Err("give the name or the UUID of one database"),
     }

@@ -370,6 +370,11 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether a text is a UUID or a valid name of a database.
+pub fn is_name_or_id(text: &str) -> bool {
+    text.parse::<DatabaseId>().is_ok() || check_name(text).is_ok()
+}
+
 /// Builds D1's error for an invalid property.
 pub fn invalid_property(name: &str, reason: impl fmt::Display) -> Failure {
     Failure::bad_request(format!("Invalid property: {name} => {reason}"))
