@@ -12,6 +12,22 @@ use std::borrow::Cow;
 
 pub use self::read_only::only_reads;
 
+/// The names of SQLite's aggregate functions, sorted for binary search.
+pub const AGGREGATES: [&str; 12] = [
+    "avg",
+    "count",
+    "group_concat",
+    "json_group_array",
+    "json_group_object",
+    "jsonb_group_array",
+    "jsonb_group_object",
+    "max",
+    "min",
+    "string_agg",
+    "sum",
+    "total",
+];
+
 /// The kind of a SQL token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenKind {

@@ -9,25 +9,11 @@ mod tests;
 
 use std::cell::Cell;
 
-use tidemark_protocol::sql::{TokenKind, unquoted};
+use tidemark_protocol::sql::{AGGREGATES, TokenKind, unquoted};
 
 use self::syntax::{Item, Select, Table, parse, position, split, split_ctes};
 use crate::definition::Step;
 
-const AGGREGATES: [&str; 12] = [
-    "avg",
-    "count",
-    "group_concat",
-    "json_group_array",
-    "json_group_object",
-    "jsonb_group_array",
-    "jsonb_group_object",
-    "max",
-    "min",
-    "string_agg",
-    "sum",
-    "total",
-];
 /// The most subqueries and parentheses inspected per statement. This also bounds the recursion into a recursive table.
 const DESCENTS_MAX: usize = 100;
 

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 
 use tidemark_libsql as c;
+use tidemark_protocol::sql::AGGREGATES;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Action, Refusal, functions};
@@ -18,22 +19,6 @@ const JOINED_MAX: usize = 200;
 const DEDUP_THRESHOLD: usize = 1000;
 /// The most stack that compiling may use, out of a thread's 2 MiB. SQLite compiles triggers and foreign key actions recursively.
 const STACK_BYTES_MAX: usize = 1 << 20;
-
-/// Sorted, for binary search.
-const AGGREGATES: [&str; 12] = [
-    "avg",
-    "count",
-    "group_concat",
-    "json_group_array",
-    "json_group_object",
-    "jsonb_group_array",
-    "jsonb_group_object",
-    "max",
-    "min",
-    "string_agg",
-    "sum",
-    "total",
-];
 
 /// What the guards remember from one action to the next.
 #[derive(Debug, Default)]
