@@ -162,7 +162,7 @@ impl Transaction {
         self.page_count
     }
 
-    /// The pages, by ascending number, each once.
+    /// The pages, by ascending number, each once. Copy a page before a system call reads it: see [`RecordBytes`].
     pub fn pages(&self) -> impl ExactSizeIterator<Item = (PageNo, &[u8; PAGE_SIZE])> {
         (0..self.page_count).map(|index| self.page(index))
     }
@@ -178,6 +178,8 @@ impl Transaction {
     }
 
     /// The answer the client got, if it was short enough to be recorded. Empty otherwise.
+    ///
+    /// The answer is a slice of the record. Copy it before a system call reads it: see [`RecordBytes`].
     pub fn answer(&self) -> Bytes {
         self.encoded
             .bytes

@@ -10,6 +10,8 @@
 //!
 //! Trap: a system call on an unloaded chunk fails with `EFAULT` instead of raising the signal. So copy the bytes before writing them
 //! to a socket or a plain file. For encoded transactions, [`RecordBytes`](tidemark_protocol::transaction::RecordBytes) enforces this.
+//! No type enforces it for a transaction's pages and answer, for the content of a `Spill`, or for a `MappedText`. These may be
+//! written to an encrypted file, because encryption copies them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
