@@ -24,20 +24,23 @@
 //!
 //! After half of the rounds the cluster gets a second cell. Each database then moves there in the middle of its program.
 //!
-//! This test is a separate program because the engine configures SQLite for the whole process. The engine never runs in this
+//! Two more tests compare a node with the current SQLite: on the scripts in `differential/answers/`, and on generated SQL.
+//!
+//! This suite is a separate program because the engine configures SQLite for the whole process. The engine never runs in this
 //! one, so the oracle is a plain libSQL.
 
-use std::env;
+#[path = "clients/python.rs"]
+mod python;
 
-use tidemark_differential::Settings;
+use std::env;
+use std::time::Duration;
+
+use tidemark_differential::{Comparison, Settings};
 use tidemark_tests::{Cells, Seed, node_program};
 
 #[test]
 fn every_path_answers_as_a_plain_libsql_connection() {
     let program = node_program().to_owned();
-    let duration = env::var("TIDEMARK_DURATION").ok().map(|text| {
-        humantime::parse_duration(&text).expect("TIDEMARK_DURATION is a time, such as 1h")
-    });
     let runtime = tokio::runtime::Runtime::new().expect("start a runtime");
     let mut cells = runtime.block_on(Cells::start(&program, &[("ENAM", 1)]));
     runtime.block_on(cells.add_replica("APAC", 0, &[]));
@@ -47,7 +50,7 @@ fn every_path_answers_as_a_plain_libsql_connection() {
         replica: cells.replicas[0].url(),
         moves: false,
         seed: Seed::of("differential").number(),
-        duration: duration.map(|whole| whole / 2),
+        duration: duration().map(|whole| whole / 2),
         only: env::var("TIDEMARK_ONLY").ok(),
     };
     check(&settings, runtime.handle());
@@ -57,6 +60,38 @@ fn every_path_answers_as_a_plain_libsql_connection() {
     // A single program keeps its seed, so that a failure can be replayed.
     settings.seed = settings.seed.wrapping_add(settings.only.is_none().into());
     check(&settings, runtime.handle());
+}
+
+#[tokio::test]
+async fn patched_faults_are_gone_and_listed_faults_remain() {
+    let Some((_cells, comparison)) = node_and_sqlite().await else {
+        return;
+    };
+    let failures = comparison.check_answers().await.expect("read the scripts");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn generated_sql_gets_the_rows_of_the_current_sqlite() {
+    let Some((_cells, comparison)) = node_and_sqlite().await else {
+        return;
+    };
+    let seed = Seed::of("generated_sql").number();
+    let failures = comparison.check_generated(seed, duration()).await;
+    assert!(failures.is_empty(), "see above:\n{}", failures.join("\n"));
+}
+
+async fn node_and_sqlite() -> Option<(Cells, Comparison)> {
+    let python = python::with("../../differential/requirements.txt").await?;
+    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
+    let comparison = Comparison::new(node_program().as_ref(), cells.voters[0][0].url(), python);
+    Some((cells, comparison.expect("make a client")))
+}
+
+fn duration() -> Option<Duration> {
+    env::var("TIDEMARK_DURATION").ok().map(|text| {
+        humantime::parse_duration(&text).expect("TIDEMARK_DURATION is a time, such as 1h")
+    })
 }
 
 fn check(settings: &Settings, runtime: &tokio::runtime::Handle) {

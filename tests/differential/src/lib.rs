@@ -6,9 +6,12 @@
 //! 4. `compare` judges each step, and then the content. The `table` in the manual lists the intended differences.
 //! 5. `shrink` shortens a program that shows any other difference.
 //!
+//! That oracle shares libSQL's faults, so a [`Comparison`] has the current SQLite as a second one.
+//!
 //! Tidemark's engine configures SQLite for the whole process. Do not call [`run`] in a process that uses the engine.
 
 mod compare;
+mod current;
 mod oracle;
 mod paths;
 mod plan;
@@ -26,6 +29,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
+pub use self::current::Comparison;
 use self::plan::{Extent, Job};
 use self::table::Table;
 use self::trial::Bench;

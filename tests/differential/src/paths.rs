@@ -11,11 +11,11 @@ use std::process::Stdio;
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 use tokio::process::Command;
 
 use self::d1::D1;
-use self::hrana::Stream;
+pub(crate) use self::hrana::Stream;
 use self::shell::Shell;
 use crate::oracle::Answer;
 use crate::program::{Program, Statement, Step, Value};
@@ -57,7 +57,7 @@ pub(crate) struct Route {
 }
 
 /// A database at a node, and the means to reach it.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Database {
     pub(crate) http: reqwest::Client,
     pub(crate) program: PathBuf,
@@ -134,6 +134,22 @@ impl Database {
     /// Returns the URL of all databases in D1's REST API.
     pub(crate) fn collection_url(&self) -> String {
         format!("{}/client/v4/accounts/test/d1/database", self.node)
+    }
+
+    /// Creates the database, does the work, and deletes the database even if the work has failed.
+    pub(crate) async fn exist_during<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let create = self.http.post(self.collection_url());
+        let create = create.body(json!({ "name": self.name }).to_string());
+        create.send().await?.error_for_status()?;
+        let result = work.await;
+        let url = format!("{}/{}", self.collection_url(), self.name);
+        let deleted = self.http.delete(url).send().await;
+        let result = result?;
+        deleted?.error_for_status()?;
+        Ok(result)
     }
 
     /// Prepares a command of the `tidemark` program for this database.

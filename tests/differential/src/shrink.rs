@@ -7,7 +7,7 @@ use crate::program::{Program, Step};
 use crate::trial::{Bench, Difference};
 
 /// How long one program is shortened.
-const SHRINK_TIME: Duration = Duration::from_secs(15);
+pub(crate) const SHRINK_TIME: Duration = Duration::from_secs(15);
 
 /// Leaves out ever smaller runs of steps, and then of the statements in each step.
 pub(crate) async fn shrink(
@@ -49,7 +49,7 @@ fn last_text(step: &Step) -> Option<&str> {
 }
 
 /// Returns a part of `items` for which `holds` is still true. It is never empty.
-async fn reduce<T: Clone>(
+pub(crate) async fn reduce<T: Clone>(
     mut items: Vec<T>,
     end: Instant,
     holds: &impl AsyncFn(Vec<T>) -> bool,

@@ -92,15 +92,8 @@ impl Bench {
             },
             name: format!("trial-{}-{number}", std::process::id()),
         };
-        let create = self.http.post(database.collection_url());
-        let create = create.body(json!({ "name": database.name }).to_string());
-        create.send().await?.error_for_status()?;
-        let differences = self.run(route.path, &database, program).await;
-        let url = format!("{}/{}", database.collection_url(), database.name);
-        let deleted = self.http.delete(url).send().await;
-        let differences = differences?;
-        deleted?.error_for_status()?;
-        Ok(differences)
+        let run = self.run(route.path, &database, program);
+        database.exist_during(run).await
     }
 
     async fn run(

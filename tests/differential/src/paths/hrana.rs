@@ -28,7 +28,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(path: Path, database: Database) -> Self {
+    pub(crate) fn new(path: Path, database: Database) -> Self {
         Self {
             path,
             database,
@@ -94,7 +94,22 @@ impl Stream {
         Ok(Ok(own.map(answer).collect::<anyhow::Result<_>>()?))
     }
 
-    pub(super) async fn close(mut self) -> anyhow::Result<()> {
+    /// Sends statements at once. Each runs by itself, even if an earlier one fails.
+    pub(crate) async fn run_each(
+        &mut self,
+        texts: &[&str],
+    ) -> anyhow::Result<Vec<Result<Answer, String>>> {
+        let request = |sql| json!({ "type": "execute", "stmt": { "sql": sql } });
+        let replies = self.send(texts.iter().map(request).collect()).await?;
+        ensure!(replies.len() == texts.len(), "the node left out replies");
+        let read = |reply: &Json| match reply.get("error") {
+            Some(error) => Ok(Err(error_text(error))),
+            None => answer(&reply["response"]["result"]).map(Ok),
+        };
+        replies.iter().map(read).collect()
+    }
+
+    pub(crate) async fn close(mut self) -> anyhow::Result<()> {
         let kind = match self.path == Path::Socket {
             true => "close_stream",
             false => "close",
