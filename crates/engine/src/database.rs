@@ -153,8 +153,7 @@ impl Database {
         let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
         // A statement that read no page has the same result at any position.
         let position = reader.position().unwrap_or(position);
-        if ended.is_err() || reader.sql.like_replaced() || matches!(ran, Err(RunError::Storage(_)))
-        {
+        if ended.is_err() || matches!(ran, Err(RunError::Storage(_))) {
             reader.close();
         }
         match ran.and(ended.map_err(RunError::Storage)) {

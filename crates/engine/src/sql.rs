@@ -47,9 +47,7 @@ pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
 pub(crate) use self::request_texts::Texts;
 use self::run::Run;
 use self::temporary::HAD_TEMPORARY;
-pub(crate) use self::vectors::{
-    VECTOR_INDEX, Vacuum, VectorChanges, before_node_is_deleted, deletes_node,
-};
+pub(crate) use self::vectors::{VECTOR_INDEX, Vacuum, VectorChanges};
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
 use crate::sql::authorizer::Policy;
@@ -141,8 +139,6 @@ pub(crate) struct Sql {
     schema_version: Option<Prepared>,
     /// The settings of the client's connection that differ from their defaults.
     settings: BTreeMap<String, i64>,
-    /// `PRAGMA case_sensitive_like` was on at some time.
-    like_replaced: bool,
     /// This transaction may have written to the database `temp`.
     has_temporary: bool,
     /// A savepoint was compiled in this transaction.
@@ -204,7 +200,6 @@ impl Sql {
             page_count: None,
             schema_version: None,
             settings: BTreeMap::new(),
-            like_replaced: false,
             has_temporary: false,
             has_savepoints: false,
             has_new_savepoint: false,

@@ -6,7 +6,6 @@ mod memory;
 mod memory_limit;
 mod page_cache;
 mod schema_memory;
-mod vectors;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
@@ -14,7 +13,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr;
-use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -26,22 +24,21 @@ use super::result_code::Code;
 use super::statement::Prepared;
 use super::vfs::Vfs;
 use super::virtual_wal::{VirtualWal, manager};
-use super::{function_call, like, math};
+use super::{function_call, math};
 use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::read::read_queue::Cancellation;
 use crate::read::time_slices::TimeSlicer;
+use crate::sql::Vacuum;
 use crate::sql::authorizer::{
     Action, Guards, Policy, Refusal, StatementFacts, Verdict, check_action,
 };
 use crate::sql::regexp::pattern::Patterns;
-use crate::sql::{Vacuum, deletes_node};
 
 pub(super) use self::memory::initialize;
 pub(crate) use self::memory_limit::{
     FunctionMemory, NoMemory, refusal, refuse, take_memory_growth,
 };
-pub(crate) use self::vectors::Block;
 
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// The deadline is checked once in this many steps of the virtual machine.
@@ -88,10 +85,6 @@ pub(super) struct Context {
     /// The stack address at the last call into SQLite, for measuring recursion depth.
     stack_start: Cell<usize>,
     offsets: counters::Offsets,
-    /// The connection, for its callbacks.
-    raw: AtomicPtr<c::sqlite3>,
-    /// Set while nested statements are traced for vector indexes. Holds the trace callback's result so far.
-    trace_result: Cell<Option<Result<(), Code>>>,
     refusal: RefCell<Option<Refusal>>,
     deadline: Cell<Option<Instant>>,
     /// See [`Connection::cancel_on`].
@@ -218,7 +211,6 @@ impl Connection {
 
     fn set_up(&self, setup: &Setup<'_>) -> Result<(), Code> {
         let context = Arc::as_ptr(&self.context).cast_mut().cast::<c_void>();
-        self.context.raw.store(self.raw, Ordering::Relaxed);
         let busy_ms = c_int::try_from(setup.busy_timeout.as_millis()).unwrap_or(c_int::MAX);
         // SAFETY: the connection is open; the context lives as long as it and its statements.
         unsafe {
@@ -386,12 +378,6 @@ impl Connection {
         Code::check(unsafe {
             c::sqlite3_db_config(self.raw, option, enforced, ptr::null_mut::<c_int>())
         })
-    }
-
-    /// Undoes `PRAGMA case_sensitive_like`, as far as that is possible: see [`like`].
-    pub(crate) fn restore_like(&self) -> Result<(), Code> {
-        // SAFETY: the connection is open, and one thread uses it at a time.
-        unsafe { function_call::add_to(self.raw, &like::FUNCTIONS) }
     }
 
     /// Sets the maximum length of a statement in bytes.
@@ -594,10 +580,8 @@ impl Context {
         let mut facts = self.facts.borrow_mut();
         let is_pragma = facts.as_ref().is_some_and(|facts| facts.pragma);
         let verdict = check_action(action, self.policy.get(), is_pragma)?;
-        match facts.as_mut() {
-            Some(facts) => facts.note(action, verdict),
-            None if deletes_node(action) => self.trace_nested(),
-            None => {}
+        if let Some(facts) = facts.as_mut() {
+            facts.note(action, verdict);
         }
         Ok(verdict)
     }

@@ -18,7 +18,6 @@ mod double_quotes;
 mod function_call;
 mod inner_wal;
 mod integrity_check;
-mod like;
 mod math;
 mod mmap;
 mod paged_view;
@@ -39,8 +38,7 @@ mod write_hook;
 pub(crate) use c_string::tail;
 pub(crate) use clock::take_clock_was_read;
 pub(crate) use connection::{
-    Block, Connection, FunctionMemory, NoMemory, Setup, StopReason, refusal, refuse,
-    take_memory_growth,
+    Connection, FunctionMemory, NoMemory, Setup, StopReason, refusal, refuse, take_memory_growth,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;

@@ -255,27 +255,6 @@ impl Prepared {
         unsafe { c::sqlite3_column_int64(self.raw, column) }
     }
 
-    /// Returns the integer bound to the only parameter of `other`. SQLite has no getter for bindings, so the binding is moved to
-    /// `self`, which must be `SELECT ?`, and then back.
-    ///
-    /// # Safety
-    ///
-    /// `other` is alive, belongs to the same connection, and does not use its parameter meanwhile.
-    pub(super) unsafe fn integer_bound_to(
-        &mut self,
-        other: *mut c::sqlite3_stmt,
-    ) -> Result<i64, Code> {
-        // SAFETY: as above. SQLite compares the numbers of parameters.
-        Code::check(unsafe { c::sqlite3_transfer_bindings(other, self.raw) })?;
-        let value = self.step().map(|_| self.integer(0));
-        // SAFETY: as above. A reset keeps the value.
-        Code::check(unsafe {
-            c::sqlite3_reset(self.raw);
-            c::sqlite3_transfer_bindings(self.raw, other)
-        })?;
-        value
-    }
-
     /// Returns and resets libSQL's counter of rows read.
     pub(crate) fn take_rows_read(&mut self) -> u64 {
         self.take_status(c::LIBSQL_STMTSTATUS_ROWS_READ)

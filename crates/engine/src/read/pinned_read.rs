@@ -150,7 +150,7 @@ impl Drop for PinnedRead {
         };
         let sql = &mut reader.sql;
         // A reader that cannot be reset is closed.
-        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() && !sql.like_replaced() {
+        if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() {
             self.database.readers.attach(reader, self.database.shared());
         }
     }

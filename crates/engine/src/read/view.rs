@@ -190,8 +190,7 @@ impl Drop for View {
     fn drop(&mut self) {
         lock(&self.wal).unpin();
         let borrowed = self.borrowed.get_mut().take();
-        let is_reusable = |it: &ViewReader| !it.is_broken && !it.reader.sql.like_replaced();
-        if let Some(borrowed) = borrowed.filter(|it| is_reusable(it) && !std::thread::panicking()) {
+        if let Some(borrowed) = borrowed.filter(|it| !it.is_broken && !std::thread::panicking()) {
             self.database
                 .readers
                 .attach(borrowed.reader, self.database.shared());

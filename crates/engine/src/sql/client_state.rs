@@ -54,11 +54,6 @@ impl Sql {
         self.set_all(&BTreeMap::new())
     }
 
-    /// Whether SQLite's LIKE was replaced by one that cannot use indexes, so that the connection should be reopened.
-    pub(crate) fn like_replaced(&self) -> bool {
-        self.like_replaced
-    }
-
     fn set_all(&mut self, wanted: &BTreeMap<String, i64>) -> Result<(), EngineError> {
         if *wanted == self.settings {
             return Ok(());
@@ -82,11 +77,8 @@ impl Sql {
         let turned = if name == FOREIGN_KEYS {
             // Use the C API, because `PRAGMA foreign_keys` has no effect inside a transaction.
             self.connection.enforce_foreign_keys(value != 0)
-        } else if name == CASE_SENSITIVE_LIKE && value == 0 {
-            self.connection.restore_like()
         } else if setting.affects_sql {
-            if name == CASE_SENSITIVE_LIKE {
-                self.like_replaced = true;
+            if name == CASE_SENSITIVE_LIKE && value != 0 {
                 // Load the schema first: after this PRAGMA, SQLite cannot parse a schema that has LIKE in an index.
                 self.read_schema();
             }

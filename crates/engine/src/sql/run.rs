@@ -122,6 +122,9 @@ impl Sql {
         if run.describe_only {
             sink.begin_statement();
             sink.describe(&description_of(prepared))?;
+            for word in &prepared.facts().double_quoted {
+                sink.double_quoted_string(word);
+            }
             self.connection.reserve_answer(sink)?;
             return Ok(());
         }
@@ -215,9 +218,6 @@ impl Sql {
             connection.report_rows(rows_read, rows_written);
         }
         let steps = prepared.take_steps();
-        let watched = connection.stop_tracing_nested();
-        let watched = watched
-            .map_err(|code| failure(connection, code, None, statement, "mend a vector index"));
         // Check after a SQL error too, because a failed statement may keep some of its rows.
         let has_read = matches!(stepped, Ok(()) | Err(RunError::Sql(_)))
             && self.check_double_quotes_again(prepared, statement, run)?;
@@ -228,7 +228,7 @@ impl Sql {
             run.statement = statement;
             return self.run_one(prepared, params, is_last, run, sink);
         }
-        stepped.and(watched)?;
+        stepped?;
         if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
             return Err(stopped.into());
         }

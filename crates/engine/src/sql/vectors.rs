@@ -5,15 +5,11 @@
 //! therefore may not change the table of an existing index. An imported dump supplies these tables itself, so the blocks are
 //! validated whenever an index is created or a layout row is inserted.
 
-mod duplicates;
-
 use std::ffi::CString;
 
 use tidemark_libsql as c;
-use tidemark_protocol::{Value, ValueRef};
-
-pub(crate) use self::duplicates::before_node_is_deleted;
 use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::{Value, ValueRef};
 
 use crate::ffi::{Code, Connection, Step};
 use crate::sql::authorizer::{Action, Verdict};
@@ -129,11 +125,6 @@ fn is_shadow(table: &str) -> bool {
         .is_some_and(|end| end.eq_ignore_ascii_case(SHADOW))
 }
 
-/// Whether an action inside of a running statement may be libSQL's deletion of a vector graph node.
-pub(crate) fn deletes_node(action: &Action<'_>) -> bool {
-    action.code == c::SQLITE_DELETE && action.first.is_some_and(is_shadow)
-}
-
 /// The authorizer used during VACUUM, to work around a libSQL bug. libSQL writes a new metadata row for each vector index, and then
 /// also copies the old rows, creating duplicate primary keys. This authorizer makes it skip that copy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -208,11 +199,6 @@ const EDGE_BYTES: u64 = 16;
 struct Layout {
     bytes: u64,
     neighbours_max: u64,
-    /// The size of a block's header, which precedes the node's own vector.
-    head_bytes: u64,
-    vector_bytes: u64,
-    /// Bytes of the vector of each neighbour. These follow the node's own, and the edges follow them.
-    neighbour_bytes: u64,
 }
 
 impl Layout {
@@ -231,14 +217,6 @@ impl Layout {
             return Ok(None);
         };
         Ok(Self::read(found))
-    }
-
-    fn neighbour_offset(self, at: u64) -> u64 {
-        self.head_bytes + self.vector_bytes + at * self.neighbour_bytes
-    }
-
-    fn edge_offset(self, at: u64) -> u64 {
-        self.neighbour_offset(self.neighbours_max) + at * EDGE_BYTES
     }
 
     /// Parses an index's parameters. Each is a tag byte followed by a little-endian 64-bit value.
@@ -272,9 +250,6 @@ impl Layout {
         (rest.is_empty() && neighbours_max > 0 && bytes <= 128 << 20).then_some(Self {
             bytes,
             neighbours_max,
-            head_bytes: head,
-            vector_bytes: own,
-            neighbour_bytes,
         })
     }
 }

@@ -165,7 +165,6 @@ fn every_setting_is_turned_back_behind_a_change_of_the_schema() {
     assert_eq!(node.owner.failure(), None);
 }
 
-/// Resetting this PRAGMA through SQLite leaves a `like()` that no schema may contain.
 #[test]
 fn case_sensitive_like_leaves_nothing_for_other_clients() {
     let mut node = Node::new();
@@ -179,10 +178,10 @@ fn case_sensitive_like_leaves_nothing_for_other_clients() {
     node.commit("CREATE TABLE liked(a, g AS (a LIKE 'X%')); INSERT INTO liked VALUES('x')");
     assert_eq!(node.read("SELECT g FROM liked").1.integer(), 1);
     assert_eq!(node.execute(all).1.text(), before);
-    let plan = node
-        .read("EXPLAIN QUERY PLAN SELECT * FROM t WHERE a LIKE 'x%'")
-        .1;
-    assert!(format!("{plan:?}").contains("SEARCH t"), "{plan:?}");
+    let explain = "EXPLAIN QUERY PLAN SELECT * FROM t WHERE a LIKE 'x%'";
+    for plan in [node.read(explain).1, node.execute(explain).1] {
+        assert!(format!("{plan:?}").contains("SEARCH t"), "{plan:?}");
+    }
     let sensitive = "PRAGMA case_sensitive_like = on; SELECT count(*) FROM liked WHERE a LIKE 'X'";
     assert_eq!(node.read(sensitive).1.integer(), 0);
 }
@@ -252,4 +251,33 @@ fn the_data_version_changes_with_the_content_and_not_with_the_connection() {
     assert_ne!(first, second);
     assert_eq!(node.execute("PRAGMA data_version").1.integer(), second);
     assert_eq!(version(&node.reopen()), second);
+}
+
+#[test]
+fn a_statement_that_fails_in_an_open_transaction_keeps_none_of_its_changes() {
+    let mut node = Node::new();
+    node.commit(
+        "CREATE TABLE typed(n INT) STRICT; CREATE TABLE plain(n); CREATE TABLE p(id INTEGER PRIMARY KEY);
+         CREATE TABLE c(now REFERENCES p, later REFERENCES p DEFERRABLE INITIALLY DEFERRED);
+         CREATE TABLE docs(k, doc); INSERT INTO docs VALUES(1, '[]');
+         CREATE INDEX by_a ON docs(doc ->> 'a'); CREATE UNIQUE INDEX by_k ON docs(k);
+         CREATE TABLE v(n, e F32_BLOB(2)); CREATE INDEX near ON v(libsql_vector_idx(e)); CREATE INDEX by_n ON v(n)",
+    );
+    node.begin();
+    for sql in [
+        "INSERT INTO typed VALUES(1), ('two')",
+        "REPLACE INTO plain(rowid) VALUES(1), ('two')",
+        "INSERT INTO c VALUES(1, 1)",
+        "REPLACE INTO docs VALUES(1, 'no JSON')",
+        "INSERT INTO v VALUES(1, vector32('[1, 2, 3]'))",
+    ] {
+        node.try_step(sql).expect_err(sql);
+    }
+    node.run_in_transaction("INSERT INTO p VALUES(7)");
+    node.finish().expect("it wrote");
+    for (table, rows) in [("typed", 0), ("plain", 0), ("docs", 1), ("p", 1)] {
+        let count = node.read(&format!("SELECT count(*) FROM {table}")).1;
+        assert_eq!(count.integer(), rows, "{table}");
+    }
+    assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
 }

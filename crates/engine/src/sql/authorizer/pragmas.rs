@@ -15,7 +15,6 @@ use super::{Policy, Refusal, Verdict, among};
 /// The table that lists the attached databases.
 pub(super) const DATABASES: &str = "pragma_database_list";
 
-/// The only setting whose effect on a connection SQLite cannot undo.
 pub(crate) const CASE_SENSITIVE_LIKE: &str = "case_sensitive_like";
 
 /// The name of our own PRAGMA, which is a setting of the database.
