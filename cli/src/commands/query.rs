@@ -104,7 +104,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let mut outcomes = matching
         .each(&matching.databases, "asking", FAILURES_MAX, ask)
         .await;
-    double_quotes::fail_missing_columns(&args.sql, &mut outcomes);
+    let second_query = args.combine.as_deref().unwrap_or_default();
+    double_quotes::fail_missing_columns(&args.sql, second_query, &mut outcomes);
     let mut rows = join(outcomes)?;
     if let Some(sql) = &args.combine {
         let _progress = Progress::spinner("combining");

@@ -59,8 +59,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         let place = |line| format!("{}, line {line}: {}", file.display(), definition.name);
         match compile(&mut schema, definition) {
             Ok(it) => {
-                it.warnings
+                it.unknown_columns
                     .iter()
+                    .chain(&it.warnings)
                     .for_each(|(line, text)| note!("warning: {} {text}", place(*line)));
                 compiled.push((definition, it.columns));
             }
@@ -142,8 +143,11 @@ pub(super) fn check_migrations(
     let mut check = || {
         let definitions = read_installed(&mut schema)?;
         for definition in &definitions {
-            compile(&mut schema, definition)
+            let compiled = compile(&mut schema, definition)
                 .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
+            for (_, text) in compiled.unknown_columns {
+                note!("warning: the named statement {} {text}", definition.name);
+            }
         }
         FlawedGuard::find(&definitions, Some(&mut schema))
     };

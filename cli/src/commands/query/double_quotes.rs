@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use tidemark_client::RawResult;
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::word_use::is_used_as_column;
+use super::word_use::{is_summed_by_alias, is_used_as_column};
 use crate::commands::matching::{Outcome, Outcomes};
 use crate::output::double_quoted_string;
 use crate::terminal::note;
@@ -16,7 +16,7 @@ use crate::terminal::note;
 const REPORTED_MAX: usize = 10;
 
 /// Fails each database that lacks a column of the query, and warns of the other words that were taken for strings.
-pub(super) fn fail_missing_columns(sql: &str, outcomes: &mut Outcomes<RawResult>) {
+pub(super) fn fail_missing_columns(sql: &str, combine: &str, outcomes: &mut Outcomes<RawResult>) {
     let quoted = tokens(sql).filter(|it| it.text.starts_with('"'));
     let quoted = BTreeSet::from_iter(quoted.map(|it| unquoted(it.text).into_owned()));
     let reports = || {
@@ -29,7 +29,10 @@ pub(super) fn fail_missing_columns(sql: &str, outcomes: &mut Outcomes<RawResult>
         // A reported word that is not in the query comes from a view's definition.
         let is_column_elsewhere = quoted.contains(word)
             && reports().any(|it| it.len() < REPORTED_MAX && !it.contains(word));
-        if is_column_elsewhere || is_used_as_column(sql, word) {
+        if is_column_elsewhere
+            || is_used_as_column(sql, word)
+            || is_summed_by_alias(sql, combine, word)
+        {
             columns.insert(word.clone());
         } else {
             note!("warning: {}", double_quoted_string(word));

@@ -10,6 +10,8 @@ use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
 const ARITHMETIC: [&str; 7] = ["+", "-", "*", "/", "%", "&", "~"];
 const COMPARISONS: [&str; 9] = ["<", ">", "=", "BETWEEN", "GLOB", "IN", "IS", "LIKE", "NOT"];
 const NUMERIC_FUNCTIONS: [&str; 7] = ["abs", "avg", "ceil", "floor", "round", "sum", "total"];
+/// These functions return NULL for every word but "now" and "subsec".
+const DATE_FUNCTIONS: [&str; 5] = ["date", "datetime", "julianday", "time", "unixepoch"];
 /// These functions test their first argument, and may return another.
 const CONDITIONALS: [&str; 4] = ["coalesce", "if", "ifnull", "iif"];
 /// An operand of AND, or a whole expression, begins after each of these tokens.
@@ -36,9 +38,33 @@ pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
         })
 }
 
+/// Whether the word is a whole result column with an alias, as in `"dept" AS d`, and the query or `combine` sums that alias up.
+pub(super) fn is_summed_by_alias(sql: &str, combine: &str, word: &str) -> bool {
+    let tokens = Vec::from_iter(tokens(sql).chain(tokens(combine)));
+    let is_summed = |alias: &Token<'_>| {
+        tokens.windows(4).any(|call| {
+            call[0].is_any(&NUMERIC_FUNCTIONS)
+                && call[1].is("(")
+                && unquoted(call[2].text).eq_ignore_ascii_case(&unquoted(alias.text))
+                && call[3].is(")")
+        })
+    };
+    looks_like_name(word)
+        && tokens.windows(4).any(|column| {
+            column[0].is_any(&["SELECT", "DISTINCT", ","])
+                && column[1].text.starts_with('"')
+                && unquoted(column[1].text) == word
+                && is_summed(&column[if column[2].is("AS") { 3 } else { 2 }])
+        })
+}
+
+/// Whether the word begins as names do. A word such as "12" is a valid string in arithmetic, because SQLite converts it to a number.
+fn looks_like_name(word: &str) -> bool {
+    word.starts_with(|it: char| it.is_alphabetic() || it == '_')
+}
+
 fn needs_column(tokens: &[Token<'_>], mut span: Range<usize>, word: &str, has_alias: bool) -> bool {
-    // A word such as "12" is a valid string in arithmetic, because SQLite converts it to a number.
-    let is_name = word.starts_with(|it: char| it.is_alphabetic() || it == '_');
+    let is_name = looks_like_name(word);
     // Whether the expression in `span` has no other value than the word.
     let mut is_constant = true;
     loop {
@@ -76,6 +102,11 @@ fn needs_column(tokens: &[Token<'_>], mut span: Range<usize>, word: &str, has_al
             }
         } else if function.is_any(&NUMERIC_FUNCTIONS) {
             return is_name;
+        } else if (function.is_any(&DATE_FUNCTIONS) && follows(&["("]))
+            || (function.is("strftime") && span.start == group.start + 3)
+        {
+            let is_now = ["now", "subsec", "subsecond"].contains(&&*word.to_ascii_lowercase());
+            return is_name && is_constant && !is_now;
         } else if function.is_any(&["count", "max", "min"]) && is_only_argument {
             // `max(CASE WHEN … THEN "yes" END)` makes sense with a string.
             return is_constant;
@@ -171,6 +202,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn word_is_a_column_if_its_alias_is_summed_up() {
+        for (sql, combine, expected) in [
+            (r#"SELECT "x" AS d FROM t"#, "SELECT sum(D)", true),
+            (r#"SELECT avg(d) FROM (SELECT 1, "x" d)"#, "", true),
+            (r#"SELECT "x" AS d FROM t"#, "SELECT sum(d = 'x')", false),
+            (r#"SELECT a = "x" AS d FROM t"#, "SELECT sum(d)", false),
+        ] {
+            assert_eq!(is_summed_by_alias(sql, combine, "x"), expected, "{sql}");
+        }
+    }
+
     /// In each query, `@` stands for the word.
     #[track_caller]
     fn check(word: &str, expected: bool, queries: &[&str]) {
@@ -201,6 +244,8 @@ mod tests {
             "1 WHERE @ NOT IN (1, 2)",
             "1 WHERE NOT @ IS NULL",
             "1 ORDER BY @ DESC",
+            "date(@, '+1 day')",
+            "strftime('%Y', @)",
         ];
         check("dept", true, &queries);
     }
@@ -235,6 +280,8 @@ mod tests {
             "* FROM (SELECT DISTINCT @)",
         ];
         check("pro", false, &queries);
+        check("NOW", false, &["date(@), strftime('%Y', @)"]);
+        check("utc", false, &["date(at, @), strftime('%Y', at, @)"]);
         check("12", false, &["CAST(@ AS int) - @", "sum(iif(id, @, 0))"]);
     }
 }

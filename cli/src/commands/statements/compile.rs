@@ -1,7 +1,5 @@
 //! Compiles a named statement with SQLite, to find its errors, its result columns and its full table scans.
 
-use std::collections::BTreeSet;
-
 use tidemark_apps::{Definition, ValueType};
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
@@ -16,6 +14,8 @@ pub(super) struct Compiled {
     /// The columns of the last statement.
     pub(super) columns: Vec<Column>,
     pub(super) warnings: Vec<Diagnostic>,
+    /// The warnings of double-quoted words that name no column. Such a word can make a guard admit everybody.
+    pub(super) unknown_columns: Vec<Diagnostic>,
 }
 
 pub(super) struct Column {
@@ -26,7 +26,10 @@ pub(super) struct Column {
 }
 
 #[derive(Default)]
-struct Columns(Vec<Column>);
+struct Described {
+    columns: Vec<Column>,
+    double_quoted_strings: Vec<String>,
+}
 
 pub(super) fn compile(
     schema: &mut LocalSchema,
@@ -38,10 +41,11 @@ pub(super) fn compile(
     let triggers = schema
         .query_strings("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
         .map_err(|it| (definition.line, it))?;
-    let (mut columns, mut warnings) = (Columns::default(), Vec::new());
+    let mut described = Described::default();
+    let (mut warnings, mut unknown_columns) = (Vec::new(), Vec::new());
     for step in &definition.steps {
         let failed = |message: String| (step.line, without_codes(&message).to_owned());
-        schema.run(&step.sql, &mut columns).map_err(failed)?;
+        schema.run(&step.sql, &mut described).map_err(failed)?;
         let names =
             |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
         if let Some(table) = tables.iter().find(|it| {
@@ -64,8 +68,8 @@ pub(super) fn compile(
                 warnings.push((step.line, format!("always fails its require if it runs the trigger {name}, because a view changes no row")));
             }
         }
-        for word in double_quoted_strings(schema, &step.sql) {
-            warnings.push((step.line, format!("takes {word} for a string, because it names no column: check its spelling, or use single quotes")));
+        for word in described.double_quoted_strings.drain(..) {
+            unknown_columns.push((step.line, format!("takes \"{word}\" for a string, because it names no column: check its spelling, or use single quotes")));
         }
         let plan = schema
             .query_strings(&format!("EXPLAIN QUERY PLAN {}", step.sql))
@@ -90,7 +94,7 @@ pub(super) fn compile(
             }
         }
     }
-    let (Columns(mut columns), line) = (columns, definition.line);
+    let (mut columns, line) = (described.columns, definition.line);
     for (index, column) in columns.iter().enumerate() {
         if columns[..index].iter().any(|it| it.name == column.name) {
             return Err((
@@ -112,24 +116,11 @@ pub(super) fn compile(
         })?;
         (column.kind, column.may_be_null) = (Some(declared.kind), declared.is_optional);
     }
-    Ok(Compiled { columns, warnings })
-}
-
-/// Returns the double-quoted words that SQLite takes for strings in a statement that compiles.
-fn double_quoted_strings<'s>(schema: &mut LocalSchema, sql: &'s str) -> BTreeSet<&'s str> {
-    let mut words = BTreeSet::from_iter(
-        tokens(sql)
-            .map(|it| it.text)
-            .filter(|it| it.starts_with('"')),
-    );
-    // A word in backticks is always a name, so the statement no longer compiles if the word was a string.
-    words.retain(|word| {
-        let name = format!("`{}`", unquoted(word).replace('`', "``"));
-        schema
-            .run(&sql.replace(word, &name), &mut Columns::default())
-            .is_err()
-    });
-    words
+    Ok(Compiled {
+        columns,
+        warnings,
+        unknown_columns,
+    })
 }
 
 fn has_words(definition: &str, one: &str, next: &str) -> bool {
@@ -161,7 +152,7 @@ fn type_of(declared: &str) -> Option<ValueType> {
         .map(|it| it.1)
 }
 
-impl ResultSink for Columns {
+impl ResultSink for Described {
     fn interest(&self) -> Interest {
         Interest::Description
     }
@@ -174,13 +165,17 @@ impl ResultSink for Columns {
             kind: kind.and_then(type_of),
             may_be_null: true,
         };
-        self.0 = columns.map(column).collect();
+        self.columns = columns.map(column).collect();
         Ok(())
+    }
+
+    fn double_quoted_string(&mut self, word: &str) {
+        self.double_quoted_strings.push(word.to_owned());
     }
 
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
 
     fn reset(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 }
