@@ -75,20 +75,16 @@ pub fn is_doubtful_time(failure: &Failure) -> bool {
     failure.message.contains(WRONG_CLOCK)
 }
 
-const LATE_RETRY: &str =
-    "this retry did not run, because the cluster may have forgotten its first try";
+const IMPORT_IN_DOUBT: &str = " (the import may have taken effect)";
 
-/// Returns the error for a retry whose request id may be forgotten.
-pub fn late_retry(age_seconds: u64) -> Failure {
-    let text = format!(
-        "{LATE_RETRY} of {age_seconds} s ago: look at the data to learn whether that took effect"
-    );
-    Failure::new(FailureKind::Unknown, text)
+/// Returns the error of an import of which this try or an earlier one may have committed.
+pub fn import_in_doubt(reason: &str) -> Failure {
+    Failure::new(FailureKind::Unknown, format!("{reason}{IMPORT_IN_DOUBT}"))
 }
 
-/// Recognises [`late_retry`] in the report of an import, which has no kind of failure.
-pub fn is_late_retry(message: &str) -> bool {
-    message.contains(LATE_RETRY)
+/// Recognises [`import_in_doubt`] in D1's report of an import, which has no kind of failure.
+pub fn is_import_in_doubt(message: &str) -> bool {
+    message.ends_with(IMPORT_IN_DOUBT)
 }
 
 const NO_APP: &str = "This node has no such app";
@@ -222,10 +218,9 @@ mod tests {
              `tidemark db history` lists. A new branch has right times again",
         );
         check(
-            &late_retry(90),
-            |it| is_late_retry(&it.message),
-            "unknown: this retry did not run, because the cluster may have forgotten its first try of 90 s ago: look at the \
-             data to learn whether that took effect",
+            &import_in_doubt("no quorum"),
+            |it| is_import_in_doubt(&it.message),
+            "unknown: no quorum (the import may have taken effect)",
         );
         check(
             &no_app(),

@@ -7,8 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::error::Failure;
-use crate::failure_texts::late_retry;
+use crate::error::{Failure, FailureKind};
 
 /// The value of the header `tidemark-retry`, such as `age=1500, sent=1798761600000`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +31,12 @@ impl Retry {
         if age < remembered {
             return Ok(());
         }
-        Err(late_retry(age.as_secs()))
+        let text = format!(
+            "this retry did not run, because the cluster may have forgotten its first try of {} s ago: look at the data to \
+             learn whether that took effect",
+            age.as_secs()
+        );
+        Err(Failure::new(FailureKind::Unknown, text))
     }
 }
 

@@ -19,7 +19,7 @@ use tidemark_host::SystemClock;
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::failure_texts::is_late_retry;
+use tidemark_protocol::failure_texts::is_import_in_doubt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
@@ -165,8 +165,7 @@ impl Remote {
                 }
                 Some(JobStatus::Error) => {
                     let error = report.error.unwrap_or_default();
-                    if is_late_retry(&error) {
-                        // An earlier try may have taken effect, so the outcome is unknown.
+                    if is_import_in_doubt(&error) {
                         bail!("{error}");
                     }
                     return Err(Refused(error).into());

@@ -25,6 +25,7 @@ use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_host::Deadline;
 use tidemark_protocol::convert::{ConversionReport, SourceFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
+use tidemark_protocol::failure_texts::import_in_doubt;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId, Retry};
 use tidemark_router::forwarder::Effect;
@@ -359,7 +360,16 @@ async fn run(
         };
         state.imports.add_message(job, message);
     }
-    let end = outcome.map_err(|failure| gateway.explain_if_moved(database, failure).message);
+    let end = outcome.map_err(|failure| {
+        let is_in_doubt =
+            failure.kind == FailureKind::Unknown || (retry.is_some() && failure.kind.retryable());
+        let reason = gateway.explain_if_moved(database, failure).message;
+        if is_in_doubt {
+            import_in_doubt(&reason).message
+        } else {
+            reason
+        }
+    });
     state.imports.end(job, end, Instant::now());
     drop(state);
     gateway.transfers.notify_end();

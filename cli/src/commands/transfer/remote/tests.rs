@@ -148,11 +148,11 @@ async fn an_import_is_in_doubt_only_if_one_of_its_tries_may_have_run() {
 
 /// `import --create` deletes its database after any failure whose outcome is known.
 #[tokio::test]
-async fn an_import_that_the_node_ends_as_a_late_retry_is_in_doubt() {
+async fn an_import_that_the_node_reports_as_in_doubt_has_an_unknown_outcome() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let answer = |_: String| async {
-        let error = tidemark_protocol::failure_texts::late_retry(90).message;
+        let error = tidemark_protocol::failure_texts::import_in_doubt("no quorum").message;
         json!({ "result": { "status": "error", "error": error } }).to_string()
     };
     tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());

@@ -155,7 +155,9 @@ async fn age_of_a_retried_import_or_restore_reaches_the_leader() {
     let init = json!({ "action": "init", "etag": etag(SQL.as_bytes()) });
     send("import", init.to_string()).await;
     // The upload keeps the age for a try that lacks the header.
-    follower.ingest(SQL.as_bytes()).await;
+    let ended = follower.ingest(SQL.as_bytes()).await;
+    let error = "too late (the import may have taken effect)";
+    assert_eq!(ended["error"], error);
     let [first, second] = leader.scripts().try_into().unwrap();
     assert_eq!([first.call.retry, second.call.retry], [Some(retry); 2]);
 
