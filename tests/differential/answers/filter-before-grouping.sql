@@ -20,3 +20,9 @@ DELETE FROM cell WHERE whole IN (SELECT * FROM (SELECT whole FROM cell EXCEPT SE
   'integer');
 SELECT whole FROM cell;
 --> [[3]]
+CREATE TABLE mixed (v, whole INT);
+INSERT INTO mixed VALUES (3, 3), (3.0, NULL);
+SELECT count(*) FROM mixed GROUP BY v HAVING v LIKE '_';
+--> [[2]]
+SELECT count(*) FROM mixed GROUP BY coalesce(whole, 3.0) HAVING coalesce(whole, 3.0) / 2 = 1;
+--> [[2]]
