@@ -159,3 +159,24 @@ fn views_may_read_from_each_other_in_a_chain_of_2000() {
     let made = node.run_in_transaction("SELECT count(*) FROM sqlite_schema WHERE name = 'more'");
     assert_eq!(made.integer(), 0);
 }
+
+/// Each expression is within the limit on depth, but the chains are far beyond it.
+#[test]
+fn depth_that_adds_up_along_a_chain_does_not_exhaust_the_stack() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE c0(x); INSERT INTO c0 VALUES(1)");
+    let deep = "+0".repeat(990);
+    for kind in ["ALL", "DISTINCT"] {
+        let chain: Vec<_> = (1..=16)
+            .map(|i| format!("c{i} AS (SELECT {kind} x{deep} AS x FROM c{})", i - 1))
+            .collect();
+        let sql = format!("WITH {} SELECT x FROM c16 WHERE x = 1", chain.join(","));
+        assert_eq!(node.read(&sql).1.integer(), 1);
+    }
+
+    let columns: String = (1..=40)
+        .map(|i| format!(", a{i} AS (a{}{deep})", i - 1))
+        .collect();
+    let message = node.refused(&format!("CREATE TABLE g(a0{columns})"));
+    assert!(message.contains("nested too deeply"), "{message:.200}");
+}
