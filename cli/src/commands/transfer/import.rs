@@ -59,7 +59,12 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     {
         // An import is atomic, so the new database is still empty.
         let gone = endpoint.client.delete_database(&endpoint.database).await;
-        gone.context("delete the new database again")?;
+        if let Err(error) = gone {
+            note!(
+                "warning: nothing was imported, and the new, empty database {} may remain: {error}",
+                endpoint.database
+            );
+        }
     }
     outcome.map(drop)
 }
