@@ -17,6 +17,8 @@ use tidemark_protocol::sql::skip_to_statement;
 pub(crate) struct LocalSchema {
     file: SqliteFile,
     _folder: TempDir,
+    /// The table and the name of each column that was dropped or renamed after the named statements were last released.
+    pub(crate) removed_columns: Vec<Vec<String>>,
 }
 
 /// Returns the SQL of the last migration that mentions the view of named statements.
@@ -37,8 +39,13 @@ pub(super) fn statements_in(folder: &Folder, path: &str) -> Option<String> {
 impl LocalSchema {
     pub(super) fn of(folder: &Folder) -> anyhow::Result<Self> {
         let temporary = tempfile::tempdir().context("make a temporary folder")?;
-        let mut file =
-            SqliteFile::create(&temporary.path().join("schema.db"), "SELECT 1", usize::MAX)?;
+        let file = SqliteFile::create(&temporary.path().join("schema.db"), "SELECT 1", usize::MAX)?;
+        let mut schema = Self {
+            file,
+            _folder: temporary,
+            removed_columns: Vec::new(),
+        };
+        let mut released_columns = Vec::new();
         for migration in Layout::of(folder, &[])?.migrations {
             let path = &migration.file.path;
             let mut apply = || {
@@ -46,7 +53,8 @@ impl LocalSchema {
                 let sql = script::prepare(&sections::up(&folder.read(path)?)?.sql)?;
                 match skip_to_statement(&sql) {
                     "" => Ok(()),
-                    _ => file
+                    _ => schema
+                        .file
                         .run(&sql, Rules::Script, &mut Discard)
                         .map_err(|reason| anyhow!(reason)),
                 }
@@ -56,11 +64,20 @@ impl LocalSchema {
                     "the schema is unknown, because {path} fails on an empty, temporary database"
                 )
             })?;
+            if statements_in(folder, path).is_some() {
+                released_columns = schema.columns()?;
+            }
         }
-        Ok(Self {
-            file,
-            _folder: temporary,
-        })
+        let present = schema.columns()?;
+        released_columns.retain(|column| !present.contains(column));
+        schema.removed_columns = released_columns;
+        Ok(schema)
+    }
+
+    /// Returns the table and the name of each column.
+    fn columns(&mut self) -> anyhow::Result<Vec<Vec<String>>> {
+        let query = "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_xinfo(t.name) c WHERE t.type = 'table'";
+        self.query_strings(query).map_err(anyhow::Error::msg)
     }
 
     /// Runs or describes one statement. The error is SQLite's.

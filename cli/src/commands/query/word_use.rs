@@ -87,7 +87,7 @@ fn needs_column(tokens: &[Token<'_>], mut span: Range<usize>, word: &str, has_al
             && precedes(&[")", ",", "AS", "WHEN", "ELSE", "END"]);
         let group = enclosing_group(tokens, &span).filter(|it| is_argument && it.start > 0);
         let Some(mut group) = group else {
-            return is_constant && !has_alias && is_constant_test(before, after);
+            return is_constant && !has_alias && is_constant_test(before, after, is_name);
         };
         let (function, inner) = (
             &tokens[group.start - 1],
@@ -159,8 +159,9 @@ fn enclosing_group(tokens: &[Token<'_>], span: &Range<usize>) -> Option<Range<us
     Some(open..span.end + close + 1)
 }
 
-/// Whether a constant between these tokens makes a condition or a sort key that is the same for all rows.
-fn is_constant_test(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
+/// Whether a constant between these tokens makes a condition or a sort key that is the same for all rows. A comparison with
+/// the present time counts only if the word `is_name`, since it makes sense for "2026-01-01".
+fn is_constant_test(before: &[Token<'_>], after: &[Token<'_>], is_name: bool) -> bool {
     let Some(opener) = before.iter().rposition(|it| it.is_any(&OPENERS)) else {
         return false;
     };
@@ -176,12 +177,19 @@ fn is_constant_test(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
         matches!(it.kind, TokenKind::Literal | TokenKind::Sign)
             || it.is_any(&COMPARISONS)
             || it.is_any(&["AND", "NULL", "TRUE", "FALSE"])
+            || (is_name && it.is_any(&["CURRENT_DATE", "CURRENT_TIMESTAMP"]))
+    };
+    // Without the parenthesis, `date` or `time` is a column.
+    let is_date_call = |at: usize| {
+        is_name && rest[at].is_any(&DATE_FUNCTIONS) && rest.get(at + 1).is_some_and(|it| it.is("("))
     };
     let is_test = before[opener].is_any(&["BY", "HAVING", "WHERE"])
         || matches!(before, [.., case, when] if case.is("CASE") && when.is("WHEN"))
         || rest.iter().any(|it| it.is_any(&COMPARISONS));
     // A closing parenthesis on the left ends a call or a subquery, and the opener lies inside that.
-    is_test && rest.iter().all(is_constant) && !left.iter().any(|it| it.is(")"))
+    is_test
+        && (0..rest.len()).all(|at| is_constant(&rest[at]) || is_date_call(at))
+        && !left.iter().any(|it| it.is(")"))
 }
 
 #[cfg(test)]
@@ -244,6 +252,8 @@ mod tests {
             "1 WHERE @ NOT IN (1, 2)",
             "1 WHERE NOT @ IS NULL",
             "1 ORDER BY @ DESC",
+            "1 WHERE @ > date('now', '-1 day')",
+            "1 WHERE @ > current_timestamp",
             "date(@, '+1 day')",
             "strftime('%Y', @)",
         ];
@@ -274,6 +284,7 @@ mod tests {
             "1 WHERE plan IN (@) OR @ IN ('a', plan)",
             "1 WHERE @ LIKE '%' || plan",
             "1 WHERE plan BETWEEN 'a' AND @",
+            "1 WHERE date > @ OR @ < date(at)",
             "1 WHERE (plan, id) = (@, 1)",
             "1 WHERE iif(id, @, NULL) = 'pro'",
             "1 GROUP BY CASE WHEN id THEN @ END",

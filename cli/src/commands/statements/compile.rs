@@ -69,6 +69,12 @@ pub(super) fn compile(
             }
         }
         for word in described.double_quoted_strings.drain(..) {
+            let mut removed = schema.removed_columns.iter();
+            if removed.any(|it| names(&it[0]) && it[1].eq_ignore_ascii_case(&word)) {
+                return Err(failed(format!(
+                    "the column \"{word}\" was dropped or renamed, so SQLite would take the word for a string"
+                )));
+            }
             unknown_columns.push((step.line, format!("takes \"{word}\" for a string, because it names no column: check its spelling, or use single quotes")));
         }
         let plan = schema

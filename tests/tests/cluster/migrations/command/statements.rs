@@ -72,7 +72,11 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
         printed.contains("nothing was applied") && printed.contains("no such column: body"),
         "{printed}"
     );
-    write(&MINE.replace("body", "text").replace("integer?", "integer"));
+    write(
+        &MINE
+            .replace("body", "\"text\"")
+            .replace("integer?", "integer"),
+    );
     let printed = project
         .ok("migrations new second --statements statements.sql")
         .await;
@@ -81,6 +85,13 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
         "{printed}"
     );
     project.ok("migrations apply app").await;
+
+    project.add("ALTER TABLE notes RENAME text TO note").await;
+    let printed = project.fails("migrations apply app").await;
+    assert!(
+        printed.contains(r#"the column "text" was dropped or renamed"#),
+        "{printed}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
