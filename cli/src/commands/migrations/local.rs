@@ -1,5 +1,7 @@
 //! Applies all migrations to an empty database in a temporary folder, to learn the schema without a node.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, anyhow};
 use tempfile::TempDir;
 use tidemark_apps::VIEW;
@@ -17,8 +19,8 @@ use tidemark_protocol::sql::skip_to_statement;
 pub(crate) struct LocalSchema {
     file: SqliteFile,
     _folder: TempDir,
-    /// The table and the name of each column that was dropped or renamed after the named statements were last released.
-    pub(crate) removed_columns: Vec<Vec<String>>,
+    /// The table and the name of each column that was dropped or renamed after a release of named statements.
+    pub(crate) removed_columns: BTreeSet<Vec<String>>,
 }
 
 /// Returns the SQL of the last migration that mentions the view of named statements.
@@ -43,9 +45,9 @@ impl LocalSchema {
         let mut schema = Self {
             file,
             _folder: temporary,
-            removed_columns: Vec::new(),
+            removed_columns: BTreeSet::new(),
         };
-        let mut released_columns = Vec::new();
+        let mut released_columns = BTreeSet::new();
         for migration in Layout::of(folder, &[])?.migrations {
             let path = &migration.file.path;
             let mut apply = || {
@@ -65,7 +67,7 @@ impl LocalSchema {
                 )
             })?;
             if statements_in(folder, path).is_some() {
-                released_columns = schema.columns()?;
+                released_columns.extend(schema.columns()?);
             }
         }
         let present = schema.columns()?;

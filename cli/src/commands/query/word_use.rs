@@ -181,7 +181,9 @@ fn is_constant_test(before: &[Token<'_>], after: &[Token<'_>], is_name: bool) ->
     };
     // Without the parenthesis, `date` or `time` is a column.
     let is_date_call = |at: usize| {
-        is_name && rest[at].is_any(&DATE_FUNCTIONS) && rest.get(at + 1).is_some_and(|it| it.is("("))
+        is_name
+            && (rest[at].is_any(&DATE_FUNCTIONS) || rest[at].is("strftime"))
+            && rest.get(at + 1).is_some_and(|it| it.is("("))
     };
     let is_test = before[opener].is_any(&["BY", "HAVING", "WHERE"])
         || matches!(before, [.., case, when] if case.is("CASE") && when.is("WHEN"))
@@ -253,6 +255,7 @@ mod tests {
             "1 WHERE NOT @ IS NULL",
             "1 ORDER BY @ DESC",
             "1 WHERE @ > date('now', '-1 day')",
+            "1 WHERE @ >= strftime('%Y', 'now')",
             "1 WHERE @ > current_timestamp",
             "date(@, '+1 day')",
             "strftime('%Y', @)",

@@ -41,6 +41,9 @@ pub(super) fn compile(
     let triggers = schema
         .query_strings("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
         .map_err(|it| (definition.line, it))?;
+    let views = schema
+        .query_strings("SELECT name FROM sqlite_schema WHERE type = 'view'")
+        .map_err(|it| (definition.line, it))?;
     let mut described = Described::default();
     let (mut warnings, mut unknown_columns) = (Vec::new(), Vec::new());
     for step in &definition.steps {
@@ -70,9 +73,11 @@ pub(super) fn compile(
         }
         for word in described.double_quoted_strings.drain(..) {
             let mut removed = schema.removed_columns.iter();
-            if removed.any(|it| names(&it[0]) && it[1].eq_ignore_ascii_case(&word)) {
+            let reads_view = views.iter().any(|it| names(&it[0]));
+            if removed.any(|it| (reads_view || names(&it[0])) && it[1].eq_ignore_ascii_case(&word))
+            {
                 return Err(failed(format!(
-                    "the column \"{word}\" was dropped or renamed, so SQLite would take the word for a string"
+                    "the column \"{word}\" was dropped or renamed, so SQLite would take the word for a string. If you mean one, use single quotes"
                 )));
             }
             unknown_columns.push((step.line, format!("takes \"{word}\" for a string, because it names no column: check its spelling, or use single quotes")));

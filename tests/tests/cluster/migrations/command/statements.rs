@@ -86,12 +86,25 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
     );
     project.ok("migrations apply app").await;
 
-    project.add("ALTER TABLE notes RENAME text TO note").await;
-    let printed = project.fails("migrations apply app").await;
-    assert!(
-        printed.contains(r#"the column "text" was dropped or renamed"#),
-        "{printed}"
+    project
+        .add("ALTER TABLE notes RENAME text TO note; CREATE VIEW all_notes AS SELECT * FROM notes")
+        .await;
+    let is_refused = async || {
+        let printed = project.fails("migrations apply app").await;
+        let said = r#"the column "text" was dropped or renamed"#;
+        assert!(printed.contains(said), "{printed}");
+    };
+    is_refused().await;
+    // Neither a new release nor a view hides the removal.
+    write(
+        &MINE
+            .replace("body", "\"text\"")
+            .replace("notes", "all_notes"),
     );
+    project
+        .ok("migrations new third --statements statements.sql")
+        .await;
+    is_refused().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
