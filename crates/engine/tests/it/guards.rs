@@ -180,3 +180,23 @@ fn depth_that_adds_up_along_a_chain_does_not_exhaust_the_stack() {
     let message = node.refused(&format!("CREATE TABLE g(a0{columns})"));
     assert!(message.contains("nested too deeply"), "{message:.200}");
 }
+
+#[test]
+fn a_virtual_column_that_is_too_deep_to_be_read_is_not_added() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE g(a0); INSERT INTO g VALUES(1)");
+    let deep = "+0".repeat(500);
+    let add = |i: u32| format!("ALTER TABLE g ADD a{i} AS (a{}{deep})", i - 1);
+    node.begin();
+    let first_refused = (1..=80)
+        .find(|&i| node.try_step(&add(i)).is_err())
+        .expect("the chain has a limit");
+    node.finish().expect("it wrote");
+    let message = node.refused(&add(first_refused));
+    assert!(message.contains("nested too deeply"), "{message:.200}");
+
+    let last = format!("SELECT a{} FROM g", first_refused - 1);
+    assert_eq!(node.read(&last).1.integer(), 1);
+    let definition = node.read("SELECT sql FROM sqlite_schema WHERE name = 'g'");
+    Node::new().commit(&definition.1.text());
+}
