@@ -28,6 +28,24 @@ struct Node {
     ingests: AtomicU32,
 }
 
+/// Returns a listener for a mock node, and its URL.
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    (listener, url)
+}
+
+async fn import_file(urls: &[String], script: &ScriptFile) -> anyhow::Result<Option<String>> {
+    let access = TokenArgs::default().access().unwrap();
+    let remote = Remote::new(urls, &access, "shop").unwrap();
+    let request = RequestId::from_bytes([1; 16]);
+    remote.import("file", script, request).await
+}
+
+async fn import_small_file(urls: &[String]) -> anyhow::Result<Option<String>> {
+    import_file(urls, &ScriptFile::of_sql("SELECT 1;").unwrap()).await
+}
+
 async fn pass(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -63,9 +81,9 @@ async fn answer(State(node): State<Arc<Node>>, asked: String) -> String {
 
 /// Imports a file whose upload takes `upload_steps` steps. Returns whether it succeeded, and how often the file ran.
 async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (listener, url) = listen().await;
     let node = Arc::new(Node {
-        url: format!("http://{}", listener.local_addr().unwrap()),
+        url,
         polls: polls.into(),
         ingests: 0.into(),
     });
@@ -80,11 +98,7 @@ async fn import(upload_steps: u64, polls: u32) -> (bool, u32) {
         converted: Default::default(),
     };
     script.file.as_file().set_len(script.bytes).unwrap();
-    let access = TokenArgs::default().access().unwrap();
-    let remote = Remote::new(std::slice::from_ref(&node.url), &access, "shop").unwrap();
-    let ended = remote
-        .import("file", &script, RequestId::from_bytes([1; 16]))
-        .await;
+    let ended = import_file(std::slice::from_ref(&node.url), &script).await;
     assert!(
         ended
             .as_ref()
@@ -112,8 +126,7 @@ async fn an_import_does_not_run_again_long_after_its_first_try() {
 
 /// Whether an import's outcome is unknown if a proxy forwards `passed` requests, and then responds with `status`.
 async fn is_unknown(passed: u32, status: StatusCode) -> bool {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (listener, url) = listen().await;
     let link = json!({ "upload_url": format!("{url}/file") });
     let requests = Arc::new(AtomicU32::new(0));
     let answer = move |_: String| async move {
@@ -126,12 +139,7 @@ async fn is_unknown(passed: u32, status: StatusCode) -> bool {
         Ok(json!({ "result": result }).to_string())
     };
     tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
-    let access = TokenArgs::default().access().unwrap();
-    let remote = Remote::new(&[url], &access, "shop").unwrap();
-    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
-    let ended = remote
-        .import("file", &script, RequestId::from_bytes([1; 16]))
-        .await;
+    let ended = import_small_file(&[url]).await;
     ended.unwrap_err().is::<OutcomeUnknown>()
 }
 
@@ -149,19 +157,13 @@ async fn an_import_is_in_doubt_only_if_one_of_its_tries_may_have_run() {
 /// `import --create` deletes its database after any failure whose outcome is known.
 #[tokio::test]
 async fn an_import_that_the_node_reports_as_in_doubt_has_an_unknown_outcome() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (listener, url) = listen().await;
     let answer = |_: String| async {
         let error = tidemark_protocol::failure_texts::import_in_doubt("no quorum").message;
         json!({ "result": { "status": "error", "error": error } }).to_string()
     };
     tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
-    let access = TokenArgs::default().access().unwrap();
-    let remote = Remote::new(&[url], &access, "shop").unwrap();
-    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
-    let ended = remote
-        .import("file", &script, RequestId::from_bytes([1; 16]))
-        .await;
+    let ended = import_small_file(&[url]).await;
     assert!(ended.unwrap_err().is::<OutcomeUnknown>());
 }
 
@@ -187,8 +189,7 @@ async fn a_file_that_stands_still_is_given_up() {
 #[tokio::test]
 async fn an_upload_that_breaks_off_is_repeated_a_few_times() {
     for (breaks, succeeds) in [(1, true), (UPLOADS_MAX, false)] {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (listener, url) = listen().await;
         // Port 0 takes no connection.
         let links = [
             "http://127.0.0.1:0/secret".to_owned(),
@@ -208,17 +209,7 @@ async fn an_upload_that_breaks_off_is_repeated_a_few_times() {
             .route("/file", put(take_file))
             .fallback(post(answer));
         tokio::spawn(axum::serve(listener, routes).into_future());
-        let script = ScriptFile {
-            file: NamedTempFile::new().unwrap(),
-            md5: String::new(),
-            bytes: 0,
-            converted: Default::default(),
-        };
-        let access = TokenArgs::default().access().unwrap();
-        let remote = Remote::new(&[url], &access, "shop").unwrap();
-        let ended = remote
-            .import("file", &script, RequestId::from_bytes([1; 16]))
-            .await;
+        let ended = import_small_file(&[url]).await;
         assert_eq!(ended.is_ok(), succeeds);
         assert!(!format!("{ended:?}").contains("secret"));
     }
@@ -236,15 +227,9 @@ async fn an_unanswered_import_is_not_repeated_at_another_node_much_later() {
         }
         json!({ "result": { "status": "complete" } }).to_string()
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (listener, url) = listen().await;
     tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
-    let access = TokenArgs::default().access().unwrap();
-    let remote = Remote::new(&[url.clone(), url], &access, "shop").unwrap();
-    let script = ScriptFile::of_sql("SELECT 1;").unwrap();
-    let ended = remote
-        .import("file", &script, RequestId::from_bytes([1; 16]))
-        .await;
+    let ended = import_small_file(&[url.clone(), url]).await;
     assert!(ended.unwrap_err().is::<OutcomeUnknown>());
     assert_eq!(requests.load(Ordering::Relaxed), 1);
 }
