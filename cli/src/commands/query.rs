@@ -17,6 +17,7 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::sql::{only_reads, tokens};
 use tidemark_protocol::{Value, ValueRef};
 
+pub(super) use self::word_use::is_used_as_column;
 use super::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::access::NodeArgs;
 use crate::output::{self, counted};
@@ -251,7 +252,7 @@ fn combine(Rows { columns, rows, .. }: Rows, sql: &str) -> anyhow::Result<Rows> 
     }
     for word in &combined.strings {
         ensure!(
-            !word_use::is_used_as_column(sql, word),
+            !is_used_as_column(sql, word),
             "{}. The table is results({columns})",
             double_quotes::no_such_column(word)
         );

@@ -71,7 +71,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
-    let guards = FlawedGuard::find(&definitions, Some(&mut schema))?;
+    let guards = FlawedGuard::find(&definitions, Some(&mut schema));
     for guard in &guards {
         let level = if guard.is_error() { "" } else { "warning: " };
         note!("{level}{}, line {}: {guard}", file.display(), guard.line);
@@ -84,7 +84,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let open = guards.iter().filter(|it| it.is_error()).count();
     ensure!(
         open == 0,
-        "{} would admit everybody",
+        "{} may admit everybody",
         counted(open as u64, "guard")
     );
     let released = read_installed(&mut schema).unwrap_or_default();
@@ -117,7 +117,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 /// Returns the SQL of a migration that installs a file's named statements. `before` is the schema of the earlier migrations.
 pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow::Result<String> {
     let definitions = read(file)?;
-    FlawedGuard::find(&definitions, before.as_mut())?
+    FlawedGuard::find(&definitions, before.as_mut())
         .iter()
         .for_each(FlawedGuard::warn);
     if let Some(Ok(released)) = before.map(|mut it| read_installed(&mut it)) {
@@ -138,7 +138,7 @@ pub(super) fn check_migrations(
     // Only warn if the migrations fail locally: the real database may have tables that no migration creates.
     let Ok(mut schema) = schema.inspect_err(|error| note!("warning: {error:#}. {SKIPPED_CHECKS}"))
     else {
-        return FlawedGuard::in_migration(newest);
+        return Ok(FlawedGuard::in_migration(newest));
     };
     let mut check = || {
         let definitions = read_installed(&mut schema)?;
@@ -149,7 +149,7 @@ pub(super) fn check_migrations(
                 note!("warning: the named statement {} {text}", definition.name);
             }
         }
-        FlawedGuard::find(&definitions, Some(&mut schema))
+        anyhow::Ok(FlawedGuard::find(&definitions, Some(&mut schema)))
     };
     check().map_err(|error| {
         anyhow!(

@@ -234,7 +234,7 @@ pub(super) async fn pending(
         guard.warn();
     }
     if !migrations.is_empty() {
-        warn_of_earlier_guards(plan)?;
+        warn_of_earlier_guards(plan);
     }
     if has_checks && ledger.cannot_check_drops().await {
         note!(
@@ -246,7 +246,7 @@ pub(super) async fn pending(
 
 /// Warns if a migration defines a named statement whose `require` (its access check) admits every user, even though a pending
 /// migration replaces it. The faulty check would remain in force if `apply` stopped between the two.
-fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
+fn warn_of_earlier_guards(plan: &Plan) {
     let all = plan.layout.migrations.iter();
     let releases = Vec::from_iter(
         all.filter_map(|it| Some((it, local::statements_in(&plan.folder, &it.file.path)?))),
@@ -260,7 +260,7 @@ fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
             true => format!("If no database has applied {path} yet, replace that file"),
             false => "It is installed now".to_owned(),
         };
-        for guard in FlawedGuard::in_migration(sql)?
+        for guard in FlawedGuard::in_migration(sql)
             .iter()
             .filter(|it| it.is_error())
         {
@@ -270,7 +270,6 @@ fn warn_of_earlier_guards(plan: &Plan) -> anyhow::Result<()> {
             );
         }
     }
-    Ok(())
 }
 
 impl Migration {

@@ -21,6 +21,16 @@ pub(crate) struct LocalSchema {
     _folder: TempDir,
     /// The table and the name of each column that was dropped or renamed after a release of named statements.
     pub(crate) removed_columns: BTreeSet<Vec<String>>,
+    pub(crate) tables: Vec<SchemaObject>,
+    pub(crate) triggers: Vec<SchemaObject>,
+    pub(crate) views: Vec<SchemaObject>,
+}
+
+/// A row of `sqlite_schema`.
+pub(crate) struct SchemaObject {
+    pub(crate) name: String,
+    pub(crate) table: String,
+    pub(crate) sql: String,
 }
 
 /// Returns the SQL of the last migration that mentions the view of named statements.
@@ -35,7 +45,11 @@ pub(super) fn newest_statements(folder: &Folder) -> Option<String> {
 /// Returns the SQL of a migration if it mentions the view of named statements.
 pub(super) fn statements_in(folder: &Folder, path: &str) -> Option<String> {
     let sql = sections::up(&folder.read(path).ok()?).ok()?.sql;
-    sql.to_ascii_lowercase().contains(VIEW).then_some(sql)
+    mentions_statements(&sql).then_some(sql)
+}
+
+fn mentions_statements(sql: &str) -> bool {
+    sql.to_ascii_lowercase().contains(VIEW)
 }
 
 impl LocalSchema {
@@ -46,34 +60,49 @@ impl LocalSchema {
             file,
             _folder: temporary,
             removed_columns: BTreeSet::new(),
+            tables: Vec::new(),
+            triggers: Vec::new(),
+            views: Vec::new(),
         };
         let mut released_columns = BTreeSet::new();
         for migration in Layout::of(folder, &[])?.migrations {
             let path = &migration.file.path;
             let mut apply = || {
                 anyhow::ensure!(migration.file.kind != Kind::Program, "it is a program");
-                let sql = script::prepare(&sections::up(&folder.read(path)?)?.sql)?;
-                match skip_to_statement(&sql) {
-                    "" => Ok(()),
-                    _ => schema
-                        .file
-                        .run(&sql, Rules::Script, &mut Discard)
-                        .map_err(|reason| anyhow!(reason)),
+                let sql = sections::up(&folder.read(path)?)?.sql;
+                let script = script::prepare(&sql)?;
+                if !skip_to_statement(&script).is_empty() {
+                    let ran = schema.file.run(&script, Rules::Script, &mut Discard);
+                    ran.map_err(|reason| anyhow!(reason))?;
                 }
+                anyhow::Ok(mentions_statements(&sql))
             };
-            apply().with_context(|| {
+            let is_release = apply().with_context(|| {
                 format!(
                     "the schema is unknown, because {path} fails on an empty, temporary database"
                 )
             })?;
-            if statements_in(folder, path).is_some() {
+            if is_release {
                 released_columns.extend(schema.columns()?);
             }
         }
         let present = schema.columns()?;
         released_columns.retain(|column| !present.contains(column));
         schema.removed_columns = released_columns;
+        schema.tables = schema.objects("table")?;
+        schema.triggers = schema.objects("trigger")?;
+        schema.views = schema.objects("view")?;
         Ok(schema)
+    }
+
+    fn objects(&mut self, kind: &str) -> anyhow::Result<Vec<SchemaObject>> {
+        let query = format!("SELECT name, tbl_name, sql FROM sqlite_schema WHERE type = '{kind}'");
+        let rows = self.query_strings(&query).map_err(anyhow::Error::msg)?;
+        Ok(Vec::from_iter(rows.iter().map(|row| SchemaObject {
+            name: row[0].clone(),
+            table: row[1].clone(),
+            sql: row[2].clone(),
+        })))
     }
 
     /// Returns the table and the name of each column.

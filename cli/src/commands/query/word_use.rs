@@ -26,7 +26,7 @@ const CLOSERS: [&str; 19] = [
 ];
 
 /// Whether the query sums up, tests or sorts by this double-quoted word, or compares it with a constant.
-pub(super) fn is_used_as_column(sql: &str, word: &str) -> bool {
+pub(crate) fn is_used_as_column(sql: &str, word: &str) -> bool {
     let tokens = Vec::from_iter(tokens(sql));
     let mut has_alias = false;
     (1..tokens.len())

@@ -6,6 +6,7 @@ use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use crate::commands::migrations::LocalSchema;
+use crate::commands::query::is_used_as_column;
 
 /// A line of the file, and what is wrong there.
 type Diagnostic = (usize, String);
@@ -35,15 +36,6 @@ pub(super) fn compile(
     schema: &mut LocalSchema,
     definition: &Definition,
 ) -> Result<Compiled, Diagnostic> {
-    let tables = schema
-        .query_strings("SELECT name, sql FROM sqlite_schema WHERE type = 'table'")
-        .map_err(|it| (definition.line, it))?;
-    let triggers = schema
-        .query_strings("SELECT tbl_name, sql, name FROM sqlite_schema WHERE type = 'trigger'")
-        .map_err(|it| (definition.line, it))?;
-    let views = schema
-        .query_strings("SELECT name FROM sqlite_schema WHERE type = 'view'")
-        .map_err(|it| (definition.line, it))?;
     let mut described = Described::default();
     let (mut warnings, mut unknown_columns) = (Vec::new(), Vec::new());
     for step in &definition.steps {
@@ -51,19 +43,23 @@ pub(super) fn compile(
         schema.run(&step.sql, &mut described).map_err(failed)?;
         let names =
             |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
-        if let Some(table) = tables.iter().find(|it| {
-            !step.only_reads && has_words(&it[1], "CONFLICT", "REPLACE") && names(&it[0])
+        if let Some(table) = schema.tables.iter().find(|it| {
+            !step.only_reads && has_words(&it.sql, "CONFLICT", "REPLACE") && names(&it.name)
         }) {
             return Err(failed(format!(
                 "the table {} has ON CONFLICT REPLACE, which may delete another user's row",
-                table[0]
+                table.name
             )));
         }
-        for trigger in triggers
+        for trigger in schema
+            .triggers
             .iter()
-            .filter(|it| !step.only_reads && names(&it[0]))
+            .filter(|it| !step.only_reads && names(&it.table))
         {
-            let (has, name) = (|one, next| has_words(&trigger[1], one, next), &trigger[2]);
+            let (has, name) = (
+                |one, next| has_words(&trigger.sql, one, next),
+                &trigger.name,
+            );
             if has("OR", "REPLACE") || has("REPLACE", "INTO") {
                 warnings.push((step.line, format!("may run the trigger {name}, whose REPLACE deletes whichever row is in the way")));
             }
@@ -73,7 +69,7 @@ pub(super) fn compile(
         }
         for word in described.double_quoted_strings.drain(..) {
             let mut removed = schema.removed_columns.iter();
-            let reads_view = views.iter().any(|it| names(&it[0]));
+            let reads_view = schema.views.iter().any(|it| names(&it.name));
             if removed.any(|it| (reads_view || names(&it[0])) && it[1].eq_ignore_ascii_case(&word))
             {
                 return Err(failed(format!(
@@ -132,6 +128,14 @@ pub(super) fn compile(
         warnings,
         unknown_columns,
     })
+}
+
+/// Returns a double-quoted word that a statement uses as a column although it names none. [`compile`] reports SQLite's errors.
+pub(super) fn misspelt_column(schema: &mut LocalSchema, sql: &str) -> Option<String> {
+    let mut described = Described::default();
+    schema.run(sql, &mut described).ok()?;
+    let mut words = described.double_quoted_strings.into_iter();
+    words.find(|word| is_used_as_column(sql, word))
 }
 
 fn has_words(definition: &str, one: &str, next: &str) -> bool {

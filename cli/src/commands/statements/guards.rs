@@ -6,6 +6,7 @@ use tidemark_apps::{Definition, GuardFlaw, VIEW, parse_statements};
 use tidemark_client::{Client, FailureKind};
 use tidemark_protocol::sql::{tokens, unquoted};
 
+use super::compile::misspelt_column;
 use crate::commands::migrations::LocalSchema;
 use crate::terminal::note;
 
@@ -18,49 +19,65 @@ pub(crate) struct FlawedGuard {
     source: String,
     pub(super) line: usize,
     word: String,
-    flaw: GuardFlaw,
+    flaw: Flaw,
+}
+
+#[derive(Debug, derive_more::Display)]
+enum Flaw {
+    #[display("{_0}")]
+    Form(GuardFlaw),
+    #[display(
+        "may never fail, because \"{_0}\" names no column: check its spelling, or put a string in single quotes"
+    )]
+    MisspeltColumn(String),
 }
 
 impl FlawedGuard {
-    /// Checks all guards of these definitions. Without a schema it takes each view for a table.
+    /// Checks all guards of these definitions. Without a schema it takes each view for a table, and finds no misspelt column.
     pub(super) fn find(
         definitions: &[Definition],
-        schema: Option<&mut LocalSchema>,
-    ) -> anyhow::Result<Vec<Self>> {
-        let views = schema
-            .map(|it| it.query_strings("SELECT name, sql FROM sqlite_schema WHERE type = 'view'"));
-        let views = views
-            .transpose()
-            .map_err(anyhow::Error::msg)?
-            .unwrap_or_default();
-        let views = Vec::from_iter(views.iter().map(|row| (row[0].clone(), row[1].clone())));
+        mut schema: Option<&mut LocalSchema>,
+    ) -> Vec<Self> {
+        let views = schema.iter().flat_map(|it| &it.views);
+        let views = Vec::from_iter(views.map(|it| (it.name.clone(), it.sql.clone())));
         let mut found = Vec::new();
         for definition in definitions {
             found.extend(definition.steps.iter().filter_map(|step| {
+                let word = step.require.clone()?;
+                let misspelt = schema
+                    .as_deref_mut()
+                    .and_then(|it| misspelt_column(it, &step.sql));
+                let flaw = match misspelt {
+                    Some(column) => Flaw::MisspeltColumn(column),
+                    None => Flaw::Form(step.guard_flaw(&views)?),
+                };
                 Some(Self {
-                    flaw: step.guard_flaw(&views)?,
-                    word: step.require.clone()?,
+                    flaw,
+                    word,
                     line: step.line,
                     name: definition.name.clone(),
                     source: definition.source.clone(),
                 })
             }));
         }
-        Ok(found)
+        found
     }
 
     /// Checks the guards in the SQL of a migration, where each definition is a string.
-    pub(crate) fn in_migration(sql: &str) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn in_migration(sql: &str) -> Vec<Self> {
         let parsed = tokens(sql).filter_map(|it| parse_statements(&unquoted(it.text)).ok());
         Self::find(&Vec::from_iter(parsed.flatten()), None)
     }
 
-    /// Whether the guard admits everybody. Other flaws may be intentional, so they only get a warning.
+    /// Whether the guard may admit everybody. Other flaws may be intentional, so they only get a warning.
     pub(crate) fn is_error(&self) -> bool {
-        self.flaw == GuardFlaw::AlwaysReturnsRow
+        matches!(
+            self.flaw,
+            Flaw::Form(GuardFlaw::AlwaysReturnsRow) | Flaw::MisspeltColumn(_)
+        )
     }
 
-    /// Fails if this guard admits everybody, unless the database already has the same statement.
+    /// Fails if this guard may admit everybody, unless the database already has the same statement.
     pub(crate) async fn refuse_if_new(&self, client: &Client, uuid: &str) -> anyhow::Result<()> {
         if !self.is_error() {
             return Ok(());
@@ -75,7 +92,7 @@ impl FlawedGuard {
         };
         ensure!(
             stored.is_some_and(|it| it.lines().eq(self.source.lines())),
-            "nothing was applied, because the migrations would release a guard that admits everybody. {self}. Replace the \
+            "nothing was applied, because the migrations would release a guard that may admit everybody. {self}. Replace the \
              pending migration that has it with a mended one. If another database has applied that file, add a migration that \
              mends it instead. To release it as it is, give --skip-statements-check"
         );

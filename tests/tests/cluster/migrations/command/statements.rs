@@ -162,6 +162,44 @@ async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn require_with_a_misspelt_column_is_refused_unless_it_is_released() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project
+        .add("CREATE TABLE members (user, role, owner)")
+        .await;
+    let release = async |condition: &str| {
+        let guard = format!("SELECT 1 FROM members WHERE user = $sub AND {condition}");
+        project.write(
+            "statements.sql",
+            &format!("-- name: a\n-- require: no\n{guard};"),
+        );
+        project
+            .ok("migrations new guard --statements statements.sql")
+            .await;
+    };
+    release(r#""owner" IS NOT NULL AND role = "admin""#).await;
+    project.ok("migrations apply").await;
+
+    release(r#""ownr" IS NOT NULL"#).await;
+    let said = r#"may never fail, because "ownr" names no column"#;
+    for line in ["statements check", "migrations apply"] {
+        let printed = project.fails(line).await;
+        assert!(printed.contains(said), "{printed}");
+    }
+
+    project.ok("migrations apply --skip-statements-check").await;
+    project.add("CREATE TABLE later (a)").await;
+    let printed = project.ok("migrations apply").await;
+    assert!(printed.contains(said), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn guard_that_a_failed_migration_leaves_installed_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(node_program(), &[]).await;
