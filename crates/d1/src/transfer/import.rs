@@ -340,15 +340,14 @@ async fn run(
             warn!(%database, %request, kind = failure.kind.name(), %failure, "import failed")
         }
     }
+    let retryable = outcome.as_ref().err().filter(|it| it.kind.retryable());
+    // The first try that may have taken effect, if the outcome is still open.
+    let try_in_doubt =
+        retryable.and_then(|it| retry.or((it.kind == FailureKind::Unknown).then_some(this_try)));
     let mut state = gateway.transfers.state.lock();
     // Keep the file after a retryable failure: the retry needs no upload, and takes effect only once.
-    if let Err(failure) = &outcome
-        && failure.kind.retryable()
-    {
-        let in_doubt = (failure.kind == FailureKind::Unknown).then_some(this_try);
-        state
-            .links
-            .set_retry(database, etag, request, retry.or(in_doubt));
+    if retryable.is_some() {
+        state.links.set_retry(database, etag, request, try_in_doubt);
     } else {
         state.links.remove(database, etag, request);
     }
@@ -361,10 +360,8 @@ async fn run(
         state.imports.add_message(job, message);
     }
     let end = outcome.map_err(|failure| {
-        let is_in_doubt =
-            failure.kind == FailureKind::Unknown || (retry.is_some() && failure.kind.retryable());
         let reason = gateway.explain_if_moved(database, failure).message;
-        if is_in_doubt {
+        if try_in_doubt.is_some() {
             import_in_doubt(&reason).message
         } else {
             reason
