@@ -6,12 +6,13 @@
 use tidemark_protocol::sql::{TokenKind, first_token};
 
 /// The limit on a statement's common table expressions plus nested `COLLATE`s. A 2 MiB stack can take twice as many.
+/// The depth of parentheses and CASEs has the same limit.
 const NESTED_MAX: usize = 2500;
 /// Shorter text is not checked: it cannot contain `NESTED_MAX` `COLLATE` clauses.
 const BYTES_MIN: usize = NESTED_MAX * "COLLATE x".len();
 /// Overwrites the start of a statement that nests too deeply. SQLite then quotes it in a syntax error.
 pub(super) const REFUSAL: &[u8] =
-    b"\"more than 2500 COLLATE and WITH ... AS lie inside of each other, which SQLite cannot compile; split the statement\"";
+    b"\"more than 2500 levels of parentheses and CASE, or more than 2500 common table expressions and nested COLLATEs; split the statement\"";
 
 /// Makes statements that nest too deeply begin with [`REFUSAL`]. `text` begins outside of literals.
 pub(super) fn refuse(text: &mut [u8]) {
@@ -144,6 +145,15 @@ mod tests {
             &format!("SELECT CASE WHEN 1 THEN a{half} ELSE 1 END{half}"),
             &[0],
         );
+        let rows = |count: usize| {
+            format!(
+                "SELECT {}1{}",
+                "((".repeat(count),
+                ", 1000) = (1000, 1000))".repeat(count)
+            )
+        };
+        check(&rows(NESTED_MAX / 2), &[]);
+        check(&rows(NESTED_MAX / 2 + 1), &[0]);
         check(&with(many, ""), &[0]);
         check(&with(many, "NOT MATERIALIZED "), &[0]);
         check(&format!("SELECT '{}'", chain(many)), &[]);
