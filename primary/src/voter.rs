@@ -89,6 +89,8 @@ impl Primary {
         Box::pin(async move {
             let mut config = confine_rehearsal(config)?;
             config.databases.engine.budget = Arc::clone(&environment.budget);
+            // The other members count as older ones until they have answered a probe.
+            config.databases.engine.has_older_writers = Arc::new(true.into());
             let primary = Arc::new(Self::assemble(Arc::new(config), environment, registry).await?);
             primary.spawn_tasks();
             if let Err(error) = primary.membership.start(&primary.tasks).await {

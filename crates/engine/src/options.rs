@@ -1,6 +1,7 @@
 //! How a database is opened: sizes of caches and pools, bounds, SQLite's limits.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tidemark_host::budget::Budget;
@@ -30,6 +31,9 @@ pub struct Options {
     pub overlay_bytes_max: usize,
     /// How long a `Restart` or `Truncate` checkpoint waits for readers. Writes wait as long.
     pub checkpoint_wait: Duration,
+    /// Set while a release before 0.4.0 may write to the database. New indexes, generated columns and `CHECK`s then store the
+    /// uncorrected results of SQL functions, as that release does.
+    pub has_older_writers: Arc<AtomicBool>,
 }
 
 impl Default for Options {
@@ -44,6 +48,7 @@ impl Default for Options {
             // A transaction of the largest size leaves room for another.
             overlay_bytes_max: 2 * TRANSACTION_BYTES_MAX,
             checkpoint_wait: Duration::from_millis(30),
+            has_older_writers: Arc::default(),
         }
     }
 }

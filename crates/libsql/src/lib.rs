@@ -23,6 +23,9 @@ unsafe extern "C" {
     /// Returns 1 if this call of a SQL function must give the result of earlier releases, because a table stores such
     /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
     pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;
+
+    /// With 1, new indexes, generated columns and `CHECK`s of this connection store the results of earlier releases.
+    pub fn tidemark_set_older_writers(connection: *mut sqlite3, has_some: std::ffi::c_int);
 }
 
 /// The destructor that tells SQLite that a value outlives its use.

@@ -15,6 +15,9 @@ pub trait MovableCopies: Debug + Send + Sync + 'static {
     /// Opens a listed database, with all that is committed. Fails while it is a branch that lacks its content.
     async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure>;
 
+    /// Whether a member of this cell may run a release before 0.4.0.
+    fn has_older_writers(&self) -> bool;
+
     fn directory(&self, database: LocalId) -> DiskPath;
 
     /// Returns the request table, which deduplicates retries. It covers every write that is visible to readers.

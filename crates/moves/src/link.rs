@@ -151,8 +151,14 @@ impl Leader {
         let answer = match question.ask {
             RequestKind::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
             RequestKind::State => self.read_outcome(attempt).await?,
-            RequestKind::Pages { base, wish } => {
-                return self.on_pages(attempt, base, hashes, wish, output).await;
+            RequestKind::Pages {
+                base,
+                wish,
+                corrects_results,
+            } => {
+                return self
+                    .on_pages(attempt, base, hashes, wish, corrects_results, output)
+                    .await;
             }
             RequestKind::Done {
                 position,

@@ -29,7 +29,13 @@ pub(crate) enum RequestKind {
     /// Queries whether the source has handed the database over or aborted the move.
     State,
     /// Requests the pages that differ from the target's copy, which is committed at `base`.
-    Pages { base: Position, wish: NextStep },
+    Pages {
+        base: Position,
+        wish: NextStep,
+        /// All members of the target compute the corrected results of SQL functions, as releases from 0.4.0 do.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        corrects_results: bool,
+    },
     /// The target serves the database, from this state on.
     Done {
         position: Position,

@@ -15,7 +15,7 @@ use tidemark_replication::ImageSender;
 use tidemark_replication::stream::SourceMessage;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::copies::HeldDatabase;
+use crate::copies::{HeldDatabase, unreadable};
 use crate::frame::{self, Kind};
 use crate::incoming::PAGES_MAX;
 use crate::link::Output;
@@ -129,6 +129,7 @@ impl Leader {
         base: Position,
         theirs: Vec<u64>,
         wish: NextStep,
+        corrects_results: bool,
         output: &Output,
     ) -> Result<(), Failure> {
         let Some(row) = self.row(attempt).await? else {
@@ -138,10 +139,12 @@ impl Leader {
         if row.state == RowState::Leaving {
             if let NextStep::Cancel { reason } = &wish {
                 self.refuse(attempt, reason).await?;
-            } else if let Some(reason) = self.reason_to_abort(&row, base).await? {
+            } else if let Some(reason) = self.reason_to_abort(&row, base, corrects_results).await? {
                 self.refuse(attempt, &reason).await?;
             } else if wish == NextStep::Finish {
-                held = self.hand_over(&row, base, &theirs, output).await?;
+                held = self
+                    .hand_over(&row, base, &theirs, corrects_results, output)
+                    .await?;
             }
         }
         let verdict = self.read_outcome(attempt).await?;
@@ -160,6 +163,7 @@ impl Leader {
         &self,
         row: &MoveRow,
         base: Position,
+        corrects_results: bool,
     ) -> Result<Option<String>, Failure> {
         let (Some(entry), cell) = (self.entry(row.source), row.cell) else {
             return Ok(Some(steps::DELETED.to_owned()));
@@ -176,11 +180,23 @@ impl Leader {
                 )));
             }
         }
+        if !corrects_results && self.stores_corrected_results(row.source).await? {
+            return Ok(Some(format!(
+                "a release before 0.4.0 could damage this database's indexes, and a voter of cell {cell} runs one or has not \
+                 answered: upgrade or start that voter, and ask for the move again"
+            )));
+        }
         // After a recovery, the target's copy may have requests of lost writes, or be in a later epoch than the source.
         let now = self.copies.open(row.source).await?.position();
         let is_recovered = base.seq != Seq::ZERO && now.is_some_and(|now| now.epoch != base.epoch);
         Ok(is_recovered
             .then(|| "one of the cells was recovered during the move: ask for it again".to_owned()))
+    }
+
+    async fn stores_corrected_results(&self, database: LocalId) -> Result<bool, Failure> {
+        let copy = self.copies.open(database).await?;
+        let read = move || copy.snapshot()?.stores_corrected_results();
+        self.blocking(read).await?.map_err(unreadable)
     }
 
     /// Pauses writes, commits the handover and returns the guard (steps 3 and 4). Returns `None` if the target lacks too much.
@@ -189,6 +205,7 @@ impl Leader {
         row: &MoveRow,
         base: Position,
         theirs: &[u64],
+        corrects_results: bool,
         output: &Output,
     ) -> Result<Option<HeldDatabase>, Failure> {
         let busy = || unavailable("a long write, such as an import, has yet to end");
@@ -215,6 +232,10 @@ impl Leader {
         }
         if held.hashes.len() > PAGES_MAX {
             // The database is too large to move. The target cancels the move when it receives the page count.
+            return Ok(None);
+        }
+        if !corrects_results && self.stores_corrected_results(row.source).await? {
+            // An index was created just before the pause. The target's next request aborts the move.
             return Ok(None);
         }
         if sabotage::answers_early() || sabotage::releases_in_doubt() {

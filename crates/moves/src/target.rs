@@ -279,6 +279,7 @@ impl<'a> IncomingMove<'a> {
             ask: RequestKind::Pages {
                 base: *base,
                 wish: self.wish.clone(),
+                corrects_results: !self.leader.copies.has_older_writers(),
             },
             hashes: hashes.clone(),
         })

@@ -130,6 +130,7 @@ impl Cluster {
         let ask = RequestKind::Pages {
             base: genesis_position(),
             wish,
+            corrects_results: true,
         };
         self.moves[0].send_control(&row, ask).await.unwrap()
     }

@@ -1,6 +1,7 @@
 //! Gives moves between cells access to this voter's databases.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
@@ -41,6 +42,11 @@ impl VoterCopies {
 impl MovableCopies for VoterCopies {
     async fn open(&self, database: LocalId) -> Result<Arc<Database>, Failure> {
         Ok(Arc::clone(self.handle(database).await?.database()))
+    }
+
+    fn has_older_writers(&self) -> bool {
+        let options = &self.history.config.databases.engine;
+        options.has_older_writers.load(Ordering::Relaxed)
     }
 
     fn directory(&self, database: LocalId) -> DiskPath {

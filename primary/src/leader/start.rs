@@ -34,6 +34,7 @@ impl LeaderResources {
     /// Begins to serve in `term`, unless this node is stopping or its cell was replaced.
     pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
         self.membership.prepare_clock_to_lead().await;
+        self.membership.note_older_members();
         let resources = self;
         Leader { resources, term }.prepare().await?;
         self.membership.record_clock_steps(term).await;

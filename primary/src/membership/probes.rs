@@ -4,6 +4,7 @@
 //! these open. The answers stay in memory; [`super::jurisdictions`] records the regions in the catalogue.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -28,6 +29,8 @@ pub(crate) struct MemberReport {
     region: Option<Region>,
     lead_in: Option<Region>,
     backup: Option<bool>,
+    /// Whether the member runs a release before 0.4.0.
+    is_older: bool,
     /// The round-trip times that the member measured to its peers.
     its_round_trips: Vec<RoundTrip>,
     /// The round-trip times that this node measured to the member, the newest last.
@@ -48,7 +51,23 @@ impl Membership {
         });
         let answers = Vec::from_iter(join_all(asked).await.into_iter().flatten());
         self.compare_clocks(asked_ms, &answers);
+        self.note_older_members();
         answers.into_iter().map(|(answer, _)| answer).collect()
+    }
+
+    /// Tells the databases whether a member runs a release before 0.4.0. While that is unknown, the last verdict stands.
+    pub(crate) fn note_older_members(&self) {
+        let (members, own) = (self.consensus.members().members, self.config.node);
+        let probed = self.probed.lock();
+        let has_older = probed.values().any(|report| report.is_older);
+        let knows_all = members.iter().any(|it| it.node == own)
+            && members
+                .iter()
+                .all(|it| it.node == own || probed.contains_key(&it.node));
+        if has_older || knows_all {
+            let verdict = &self.config.databases.engine.has_older_writers;
+            verdict.store(has_older, Ordering::Relaxed);
+        }
     }
 
     async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {
@@ -72,6 +91,7 @@ impl Membership {
         report.region = region.or(report.region.take());
         report.lead_in = location.and_then(|location| location.lead_in.clone());
         report.backup = answer.backup;
+        report.is_older = answer.clock.is_none();
         report.its_round_trips = location.map_or_else(Vec::new, |said| said.round_trips.clone());
         if report.round_trips.len() == SAMPLES {
             report.round_trips.pop_front();

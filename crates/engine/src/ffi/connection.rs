@@ -380,6 +380,12 @@ impl Connection {
         })
     }
 
+    /// Passes [`Options::has_older_writers`](crate::Options::has_older_writers) to libSQL.
+    pub(crate) fn set_older_writers(&self, has_some: bool) {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_set_older_writers(self.raw, c_int::from(has_some)) };
+    }
+
     /// Sets the maximum length of a statement in bytes.
     pub(crate) fn set_statement_bytes_max(&self, bytes: u32) {
         let bytes = c_int::try_from(bytes).unwrap_or(c_int::MAX);

@@ -5,6 +5,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::Owner;
 use crate::error::EngineError;
@@ -76,10 +77,16 @@ impl Owner {
     #[inline]
     pub(super) fn connect(&mut self) -> Result<(), EngineError> {
         self.shared.owner_use.note(&self.shared.options.budget);
-        match self.sql.sql {
-            Some(_) => Ok(()),
-            None => self.connect_again(),
+        if self.sql.sql.is_none() {
+            self.connect_again()?;
         }
+        let has_older = self
+            .shared
+            .options
+            .has_older_writers
+            .load(Ordering::Relaxed);
+        self.sql.connection().set_older_writers(has_older);
+        Ok(())
     }
 
     #[cold]

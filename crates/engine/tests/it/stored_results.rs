@@ -1,6 +1,14 @@
-//! Indexes, generated columns and `CHECK`s hold what earlier releases computed, so their results must never change.
+//! Indexes, generated columns and `CHECK`s of earlier releases hold what those computed, so their results must never change.
+
+use std::sync::atomic::Ordering;
+
+use tidemark_engine::Options;
 
 use crate::support::Node;
+
+const VISITS: &str = "CREATE TABLE t(x); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999')";
+const OLD_DAY: &str = "2025-01-01";
+const RIGHT_DAY: &str = "2024-12-31";
 
 /// An expression, a value of `x`, the result of unpatched libSQL, and the right result.
 #[rustfmt::skip]
@@ -34,51 +42,113 @@ const CORRECTED: &[(&str, &str, &str, &str)] = &[
     ("log(x, 0.5)", "0.5", "NULL", "1.0"),
 ];
 
+/// Returns a database in which `sql` ran before the upgrade was complete.
+fn upgraded(sql: &str) -> Node {
+    let options = Options::default();
+    options.has_older_writers.store(true, Ordering::Relaxed);
+    let mut node = Node::with(&options);
+    node.commit(sql);
+    options.has_older_writers.store(false, Ordering::Relaxed);
+    node
+}
+
+/// Checks the day at a reader and at the owner, both of which keep the compiled statement.
+#[track_caller]
+fn expect_day(node: &mut Node, day: &str) {
+    let sql = "SELECT date(x) FROM t";
+    assert_eq!(node.read(sql).1.text(), day);
+    assert_eq!(node.execute(sql).1.text(), day);
+    assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
+}
+
+fn is_marked(node: &Node) -> bool {
+    let mut snapshot = node.database.snapshot().unwrap();
+    snapshot.stores_corrected_results().unwrap()
+}
+
 #[test]
-fn a_corrected_function_keeps_its_old_result_only_for_a_table_that_stores_it() {
-    let mut node = Node::new();
+fn a_corrected_function_keeps_its_old_result_only_for_an_old_table_that_stores_it() {
     for (expression, x, old, right) in CORRECTED {
+        let create = |result: &str| {
+            format!(
+                "CREATE TABLE t(x CHECK (({expression}) IS {result}), g AS ({expression}) STORED);
+                 CREATE INDEX i ON t({expression});
+                 INSERT INTO t(x) VALUES ({x});"
+            )
+        };
+        let check = |node: &Node, stored: &str| {
+            let lookup = format!("({expression}) IS (SELECT {expression} FROM plain)");
+            for (sql, expected) in [
+                (format!("SELECT quote({expression}) FROM plain"), *right),
+                (
+                    format!("SELECT quote({expression}) FROM t NOT INDEXED"),
+                    stored,
+                ),
+                (
+                    format!("SELECT quote(g) FROM t INDEXED BY i WHERE {lookup}"),
+                    stored,
+                ),
+                ("PRAGMA integrity_check".to_owned(), "ok"),
+            ] {
+                assert_eq!(node.read(&sql).1.text(), expected, "{expression}: {sql}");
+            }
+        };
+        let mut node = upgraded(&create(old));
         node.commit(&format!(
-            "CREATE TABLE plain(x); INSERT INTO plain VALUES ({x});
-             CREATE TABLE t(x CHECK (({expression}) IS {old}), g AS ({expression}) STORED);
-             CREATE INDEX i ON t({expression});
-             INSERT INTO t(x) VALUES ({x});"
+            "CREATE TABLE plain(x); INSERT INTO plain VALUES ({x})"
         ));
-        let lookup = format!("({expression}) IS (SELECT {expression} FROM plain)");
-        for (sql, expected) in [
-            (format!("SELECT quote({expression}) FROM plain"), *right),
-            (
-                format!("SELECT quote({expression}) FROM t NOT INDEXED"),
-                *old,
-            ),
-            (
-                format!("SELECT quote(g) FROM t INDEXED BY i WHERE {lookup}"),
-                *old,
-            ),
-            ("PRAGMA integrity_check".to_owned(), "ok"),
-        ] {
-            assert_eq!(node.read(&sql).1.text(), expected, "{expression}: {sql}");
-        }
-        node.commit("DROP TABLE t; DROP TABLE plain");
+        check(&node, old);
+        node.commit(&format!("DROP TABLE t; {}", create(right)));
+        check(&node, right);
     }
 }
 
 #[test]
-fn a_cached_statement_follows_the_schema() {
-    let mut node = Node::new();
-    let expect = |node: &mut Node, day: &str| {
-        let sql = "SELECT date(x) FROM t";
-        assert_eq!(node.read(sql).1.text(), day);
-        assert_eq!(node.execute(sql).1.text(), day);
-    };
-    node.commit("CREATE TABLE t(x); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999')");
-    expect(&mut node, "2024-12-31");
-    node.commit("CREATE INDEX i ON t(date(x))");
-    expect(&mut node, "2025-01-01");
-    node.refused("DROP INDEX i; SELECT date(x) FROM t; SELECT missing");
-    expect(&mut node, "2025-01-01");
+fn an_index_gets_the_right_results_once_no_old_one_of_its_group_is_left() {
+    let mut node = upgraded(&format!("{VISITS}; CREATE INDEX i ON t(date(x))"));
+    node.commit("CREATE INDEX j ON t(x) WHERE unixepoch(x) >= 1735689600");
+    node.commit("VACUUM");
+    expect_day(&mut node, OLD_DAY);
+    let recreate = "DROP INDEX i; DROP INDEX j; CREATE INDEX i ON t(date(x))";
+    node.refused(&format!(
+        "{recreate}; SELECT date(x) FROM t; SELECT missing"
+    ));
+    expect_day(&mut node, OLD_DAY);
+    assert!(!is_marked(&node));
+
+    node.commit(recreate);
+    node.commit("VACUUM");
+    expect_day(&mut node, RIGHT_DAY);
+    assert!(is_marked(&node));
     node.commit("DROP INDEX i");
-    expect(&mut node, "2024-12-31");
+    expect_day(&mut node, RIGHT_DAY);
+    assert!(!is_marked(&node));
+}
+
+#[test]
+fn an_old_index_of_another_group_does_not_count() {
+    let mut node = upgraded(&format!(
+        "{VISITS}; CREATE INDEX i ON t(concat_ws('-', '', x))"
+    ));
+    node.commit("CREATE INDEX j ON t(date(x))");
+    expect_day(&mut node, RIGHT_DAY);
+}
+
+#[test]
+fn a_view_counts_as_its_tables_and_a_trigger_is_judged_apart_from_its_statement() {
+    let mut node = upgraded(&format!("{VISITS}; CREATE INDEX i ON t(date(x))"));
+    node.commit(
+        "CREATE VIEW days AS SELECT date(x) FROM t NOT INDEXED;
+         CREATE TABLE plain(x, day);
+         CREATE TRIGGER clear AFTER INSERT ON plain BEGIN DELETE FROM t WHERE date(x) = date(new.x); END;
+         CREATE TRIGGER note AFTER DELETE ON t BEGIN UPDATE plain SET x = date(old.x); END",
+    );
+    assert_eq!(node.read("SELECT * FROM days").1.text(), OLD_DAY);
+    node.commit(
+        "INSERT INTO plain SELECT x, date(x) FROM (SELECT '2024-12-31 23:59:59.9999' AS x)",
+    );
+    assert_eq!(node.read("SELECT day FROM plain").1.text(), RIGHT_DAY);
+    assert_eq!(node.read("SELECT x FROM plain").1.text(), OLD_DAY);
 }
 
 /// The fault comes from converting 2^64 to an integer, whose result depends on the processor.

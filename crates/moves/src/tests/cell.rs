@@ -143,6 +143,7 @@ pub(super) struct Cell {
     pub(super) faults: Mutex<VecDeque<Fault>>,
     /// One write lock for all databases. Its flag is set while the outcome of a move's decision is unknown.
     pub(super) writer: Arc<tokio::sync::Mutex<Mutex<bool>>>,
+    pub(super) has_older_writers: Mutex<bool>,
     directory: TempDir,
 }
 
@@ -160,6 +161,7 @@ impl Cell {
             term: watch::Sender::new(Some(Term(1))),
             faults: Mutex::default(),
             writer: Arc::default(),
+            has_older_writers: Mutex::default(),
             directory: TempDir::new().unwrap(),
         });
         let settings = format!(
@@ -361,6 +363,10 @@ impl MovableCopies for Cell {
             .get(id)
             .ok_or_else(|| unavailable("it is not listed"))?;
         Ok(self.with(id, |opened, _| Arc::clone(&opened.database)))
+    }
+
+    fn has_older_writers(&self) -> bool {
+        *self.has_older_writers.lock()
     }
 
     fn directory(&self, id: LocalId) -> DiskPath {

@@ -21,6 +21,7 @@ fn stored_question_is_read_and_none_that_is_damaged_or_cut() {
     let ask = RequestKind::Pages {
         base: AT,
         wish: NextStep::Finish,
+        corrects_results: false,
     };
     let question = MoveRequest {
         to: CellId(4),

@@ -116,6 +116,7 @@ async fn copy_of_another_epoch_is_refused() {
             RequestKind::Pages {
                 base,
                 wish: NextStep::Finish,
+                corrects_results: true,
             },
         )
         .await
@@ -347,4 +348,20 @@ async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
     sleep(COMMIT_TIMEOUT).await;
     assert!(cluster.moves[0].metrics.sent_bytes.get() < 2 * status.total_bytes);
     cluster.check_refused("does not take the pages").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrected_results_in_an_index_keep_a_database_from_an_older_cell() {
+    let cluster = Cluster::start(3).await;
+    *cluster.cells[2].has_older_writers.lock() = true;
+    cluster.run_sql("CREATE INDEX by_day ON t(date(n))");
+    cluster.begin(1).await;
+    cluster.begin(2).await;
+    assert_eq!(cluster.owner().unwrap().0, 1);
+    let reason = cluster.row(1).await.reason.unwrap();
+    assert!(reason.contains("before 0.4.0"), "{reason}");
+
+    cluster.run_sql("DROP INDEX by_day");
+    cluster.begin(2).await;
+    assert_eq!(cluster.owner().unwrap().0, 2);
 }
