@@ -25,6 +25,32 @@ pub const TRANSACTION_BEGIN: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION
 /// The suffix of a complete export that is sent as one transaction.
 pub const TRANSACTION_END: &str = "COMMIT;\n";
 
+/// How the optional third line of an export begins.
+const CORRECTED_PREFIX: &str = "/* Groups of functions with corrected results: ";
+/// An export's first three lines lie within this many bytes, also behind [`TRANSACTION_BEGIN`].
+const HEAD_BYTES: usize = 512;
+
+/// Returns the third line of an export. It has a bit for each group of SQL functions whose corrected results the database stores, and
+/// is empty if there is none. So the exports of releases before 0.4.0 are read rightly too.
+pub fn corrected_groups_line(groups: u16) -> String {
+    match groups {
+        0 => String::new(),
+        _ => format!("{CORRECTED_PREFIX}{groups} */ {FIRST_LINE}"),
+    }
+}
+
+/// Returns the groups of [`corrected_groups_line`], or `None` if `sql` does not begin as an export does.
+pub fn corrected_groups(sql: &str) -> Option<u16> {
+    let head = &sql[..sql.floor_char_boundary(HEAD_BYTES)];
+    let mut lines = head.lines();
+    lines.find(|line| *line == SECOND_LINE.trim_end())?;
+    let third = lines
+        .next()
+        .and_then(|line| line.strip_prefix(CORRECTED_PREFIX));
+    let groups = third.and_then(|rest| rest.split(' ').next()?.parse().ok());
+    Some(groups.unwrap_or(0))
+}
+
 /// Selects the parts of a database to export.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DumpOptions {

@@ -26,6 +26,16 @@ unsafe extern "C" {
 
     /// With 1, new indexes, generated columns and `CHECK`s of this connection store the results of earlier releases.
     pub fn tidemark_set_older_writers(connection: *mut sqlite3, has_some: std::ffi::c_int);
+
+    /// Returns the groups of functions whose results the loaded schema stores.
+    pub fn tidemark_stored_groups(connection: *mut sqlite3) -> u16;
+
+    /// Returns those stored groups whose results are the corrected ones, as all are taken to be in a file of another SQLite. It needs
+    /// an open transaction.
+    pub fn tidemark_exported_groups(connection: *mut sqlite3) -> u16;
+
+    /// Keeps changes of the schema from switching these groups between old and corrected results. Returns the former setting.
+    pub fn tidemark_pin_groups(connection: *mut sqlite3, groups: u16) -> u16;
 }
 
 /// The destructor that tells SQLite that a value outlives its use.

@@ -6,6 +6,7 @@ mod memory;
 mod memory_limit;
 mod page_cache;
 mod schema_memory;
+mod stored_results;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
@@ -378,12 +379,6 @@ impl Connection {
         Code::check(unsafe {
             c::sqlite3_db_config(self.raw, option, enforced, ptr::null_mut::<c_int>())
         })
-    }
-
-    /// Passes [`Options::has_older_writers`](crate::Options::has_older_writers) to libSQL.
-    pub(crate) fn set_older_writers(&self, has_some: bool) {
-        // SAFETY: the connection is open.
-        unsafe { c::tidemark_set_older_writers(self.raw, c_int::from(has_some)) };
     }
 
     /// Sets the maximum length of a statement in bytes.

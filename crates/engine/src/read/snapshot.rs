@@ -62,14 +62,14 @@ impl Snapshot {
         read.map_err(|code| self.shared.known.error().unwrap_or_else(|| failed(code)))
     }
 
-    /// Whether an index, generated column or `CHECK` relies on corrected results of SQL functions. A release before 0.4.0 could
-    /// damage such a database by writing to it.
+    /// Whether the database stores corrected results of SQL functions, or did so in a state that a restore may bring back. A release
+    /// before 0.4.0 could damage such a database by writing to it.
     pub fn stores_corrected_results(&mut self) -> Result<bool, EngineError> {
-        /// The byte of the header that `stored-function-results.patch` maintains.
-        const CORRECTED_GROUPS: usize = 75;
+        /// The byte of the header that `stored-function-results.patch` sets with the first such result.
+        const ONCE_CORRECTED: usize = 74;
         let mut first = [0; PAGE_SIZE];
         self.page(PageNo(1), &mut first)?;
-        Ok(first[CORRECTED_GROUPS] != 0)
+        Ok(first[ONCE_CORRECTED] != 0)
     }
 
     /// Reads a page as the files have it, even a damaged one. Only for callers that compare it with a hash themselves.

@@ -2,7 +2,7 @@
 
 use std::ffi::CStr;
 
-use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck};
+use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, corrected_groups};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
@@ -31,6 +31,11 @@ impl Sql {
     ) -> Result<(), RunError> {
         // Check even for a cached statement, which may expand views through `pragma_table_info`.
         self.check_view_memory()?;
+        if run.options.access == Access::Write {
+            // An export's rows and full-text indexes fit the results that its database had, so its old results stay old.
+            let old_groups = corrected_groups(text.sql).map_or(0, |corrected| !corrected);
+            self.connection.pin_groups(old_groups);
+        }
         sink.begin_text();
         let mut prepared = if run.describe_only {
             // Describing does not run the statement, so SQLite would not notice a stale schema. Reload the schema, and bypass the

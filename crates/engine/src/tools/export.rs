@@ -63,9 +63,8 @@ fn dump(
     let mut schema = SchemaReader::default();
     read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;
     let mut literal = RealParser::new(sql)?;
-    let mut dump = Dump::new(schema.finish(options)?, output, |text: &str| {
-        literal.read(text)
-    });
+    let plan = schema.finish(options, sql.connection().corrected_groups())?;
+    let mut dump = Dump::new(plan, output, |text: &str| literal.read(text));
     let statements = dump.statements();
     if !statements.is_empty() {
         let ran = read(sql, &statements, control, &mut dump);

@@ -33,7 +33,7 @@ fn export_with(database: &Database, options: &DumpOptions) -> (Position, String)
     (position, String::from_utf8(text).expect("text"))
 }
 
-fn export(node: &Node) -> String {
+pub(crate) fn export(node: &Node) -> String {
     let (position, text) = export_with(&node.database, &DumpOptions::default());
     assert_eq!(Some(position), node.database.position());
     text
@@ -46,7 +46,7 @@ fn framed(statements: &str) -> String {
     [FIRST_LINE, SECOND_LINE, statements, LAST_LINE].concat()
 }
 
-fn import(node: &mut Node, text: &str) {
+pub(crate) fn import(node: &mut Node, text: &str) {
     let mut rows = Rows::default();
     let made = node
         .owner

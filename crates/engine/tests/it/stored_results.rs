@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use tidemark_engine::Options;
 
+use crate::dump::{export, import};
 use crate::support::Node;
 
 const VISITS: &str = "CREATE TABLE t(x); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999')";
@@ -122,7 +123,6 @@ fn an_index_gets_the_right_results_once_no_old_one_of_its_group_is_left() {
     assert!(is_marked(&node));
     node.commit("DROP INDEX i");
     expect_day(&mut node, RIGHT_DAY);
-    assert!(!is_marked(&node));
 }
 
 #[test]
@@ -149,6 +149,61 @@ fn a_view_counts_as_its_tables_and_a_trigger_is_judged_apart_from_its_statement(
     );
     assert_eq!(node.read("SELECT day FROM plain").1.text(), RIGHT_DAY);
     assert_eq!(node.read("SELECT x FROM plain").1.text(), OLD_DAY);
+}
+
+/// Returns an old and a new database in which `sql` ran, and an import of each, with the day that each must store.
+fn old_and_new(sql: &str) -> [(Node, &'static str); 4] {
+    let (old, mut new) = (upgraded(sql), Node::new());
+    new.commit(sql);
+    let [old_copy, new_copy] = [&old, &new].map(|node| {
+        let mut copy = Node::new();
+        import(&mut copy, &export(node));
+        copy
+    });
+    [
+        (old, OLD_DAY),
+        (old_copy, OLD_DAY),
+        (new, RIGHT_DAY),
+        (new_copy, RIGHT_DAY),
+    ]
+}
+
+#[test]
+fn an_import_and_a_rebuilt_table_keep_their_results() {
+    let sql = "CREATE TABLE t(x, n TEXT, day AS (date(x)) STORED); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999', '1')";
+    for (mut node, day) in old_and_new(sql) {
+        node.commit("ALTER TABLE t ALTER COLUMN n TO n INTEGER");
+        assert_eq!(node.read("SELECT day FROM t").1.text(), day);
+        expect_day(&mut node, day);
+        node.commit(&format!("DROP TABLE t; {sql}"));
+        expect_day(&mut node, RIGHT_DAY);
+    }
+}
+
+#[test]
+fn a_full_text_index_without_content_gets_the_text_that_it_has_indexed() {
+    let sql = format!(
+        "{VISITS}; CREATE TABLE gone(day);
+         CREATE VIEW days AS SELECT rowid AS id, date(x) AS day FROM t;
+         CREATE VIRTUAL TABLE viewed USING fts5(day, content = days, content_rowid = id);
+         CREATE VIRTUAL TABLE fed USING fts5(day, content='');
+         CREATE TRIGGER forget AFTER DELETE ON t BEGIN
+             INSERT INTO fed(fed, rowid, day) VALUES ('delete', old.rowid, date(old.x));
+             INSERT INTO gone VALUES (date(old.x));
+         END;
+         INSERT INTO viewed(viewed) VALUES ('rebuild');
+         INSERT INTO fed(rowid, day) SELECT rowid, date(x) FROM t"
+    );
+    for (mut node, day) in old_and_new(&sql) {
+        let found = node.read(&format!("SELECT day FROM viewed('\"{day}\"')"));
+        assert_eq!(found.1.text(), day);
+        let count = format!("SELECT count(*) FROM fed('\"{day}\"')");
+        assert_eq!(node.read(&count).1.integer(), 1);
+        expect_day(&mut node, RIGHT_DAY);
+        node.commit("DELETE FROM t");
+        assert_eq!(node.read(&count).1.integer(), 0);
+        assert_eq!(node.read("SELECT day FROM gone").1.text(), RIGHT_DAY);
+    }
 }
 
 /// The fault comes from converting 2^64 to an integer, whose result depends on the processor.

@@ -354,14 +354,15 @@ async fn pages_travel_once_while_the_log_refuses_them_and_then_the_move_ends() {
 async fn corrected_results_in_an_index_keep_a_database_from_an_older_cell() {
     let cluster = Cluster::start(3).await;
     *cluster.cells[2].has_older_writers.lock() = true;
+    cluster.begin(2).await;
+    assert_eq!(cluster.owner().unwrap().0, 2);
+    cluster.begin(0).await;
+    // The older cell could restore the state that has the index.
     cluster.run_sql("CREATE INDEX by_day ON t(date(n))");
+    cluster.run_sql("DROP INDEX by_day");
     cluster.begin(1).await;
     cluster.begin(2).await;
     assert_eq!(cluster.owner().unwrap().0, 1);
     let reason = cluster.row(1).await.reason.unwrap();
     assert!(reason.contains("before 0.4.0"), "{reason}");
-
-    cluster.run_sql("DROP INDEX by_day");
-    cluster.begin(2).await;
-    assert_eq!(cluster.owner().unwrap().0, 2);
 }

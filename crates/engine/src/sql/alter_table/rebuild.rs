@@ -110,23 +110,26 @@ fn copy(table: Table<'_>, before: &Definition, after: &Definition) -> Result<(),
     let temporary = "SELECT sql FROM sqlite_temp_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
     let temporary = table.rows(temporary, &named)?;
 
-    table.run(&format!("DROP TABLE {name}"))?;
-    table.run(&create_sql(table.database, &after.sql))?;
-    for (insert, rows) in &entries {
-        rows.iter()
-            .try_for_each(|row| table.for_each_row(insert, row, |_| ()))?;
-    }
-    // OR ABORT overrides a constraint's own ON CONFLICT, which would drop or change rows.
-    table.run(&format!(
-        "INSERT OR ABORT INTO {name} ({columns}) SELECT * FROM {ROWS} ORDER BY rowid"
-    ))?;
-    table.run(&format!("DROP TABLE {ROWS}"))?;
-    for (_, sql) in &after.dependents {
-        table.run(&create_sql(table.database, sql))?;
-    }
-    temporary
-        .iter()
-        .try_for_each(|row| table.run(&create_sql("temp", &text(&row[0]))))
+    // Pin the results only here, where the statements above have loaded the schema.
+    table.connection.with_same_results(|| {
+        table.run(&format!("DROP TABLE {name}"))?;
+        table.run(&create_sql(table.database, &after.sql))?;
+        for (insert, rows) in &entries {
+            rows.iter()
+                .try_for_each(|row| table.for_each_row(insert, row, |_| ()))?;
+        }
+        // OR ABORT overrides a constraint's own ON CONFLICT, which would drop or change rows.
+        table.run(&format!(
+            "INSERT OR ABORT INTO {name} ({columns}) SELECT * FROM {ROWS} ORDER BY rowid"
+        ))?;
+        table.run(&format!("DROP TABLE {ROWS}"))?;
+        for (_, sql) in &after.dependents {
+            table.run(&create_sql(table.database, sql))?;
+        }
+        temporary
+            .iter()
+            .try_for_each(|row| table.run(&create_sql("temp", &text(&row[0]))))
+    })
 }
 
 /// Adds `IF NOT EXISTS` and the database name to a CREATE statement from the schema. SQLite stores neither addition.

@@ -90,8 +90,12 @@ impl SchemaReader {
         texts.map(without_params)
     }
 
-    pub(super) fn finish(self, options: &DumpOptions) -> Result<Plan, PlanError> {
-        Plan::new(&Schema::from(self), options)
+    pub(super) fn finish(
+        self,
+        options: &DumpOptions,
+        corrected_groups: u16,
+    ) -> Result<Plan, PlanError> {
+        Plan::new(&Schema::from(self), options, corrected_groups)
     }
 }
 

@@ -1,0 +1,38 @@
+//! Chooses between the old and the corrected results of SQL functions for what a database stores.
+//!
+//! `stored-function-results.patch` implements the choice. It sorts the functions into groups, each of which is one bit here.
+
+use std::ffi::c_int;
+
+use tidemark_libsql as c;
+
+use super::Connection;
+
+impl Connection {
+    /// Passes [`Options::has_older_writers`](crate::Options::has_older_writers) to libSQL.
+    pub(crate) fn set_older_writers(&self, has_some: bool) {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_set_older_writers(self.raw, c_int::from(has_some)) };
+    }
+
+    /// Returns the groups whose corrected results the database stores. A transaction must be open.
+    pub(crate) fn corrected_groups(&self) -> u16 {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_exported_groups(self.raw) }
+    }
+
+    /// Keeps later changes of the schema from switching the results of these groups. Returns the groups that were pinned before.
+    pub(crate) fn pin_groups(&self, groups: u16) -> u16 {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_pin_groups(self.raw, groups) }
+    }
+
+    /// Lets `work` drop a table and create it again, with the same results as before.
+    pub(crate) fn with_same_results<R>(&self, work: impl FnOnce() -> R) -> R {
+        // SAFETY: the connection is open.
+        let before = self.pin_groups(unsafe { c::tidemark_stored_groups(self.raw) });
+        let done = work();
+        self.pin_groups(before);
+        done
+    }
+}
