@@ -17,7 +17,7 @@ pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";
 ///
 /// Both marker lines have a comment and a redundant PRAGMA. The PRAGMA is for tools that run each line separately or drop a trailing
 /// comment. The same shape ensures that stripping all comments or all PRAGMAs removes both markers, never just one.
-pub const SECOND_LINE: &str = "/* Tidemark export. It is complete only with its last line. */ PRAGMA defer_foreign_keys=TRUE;\n";
+pub const SECOND_LINE: &str = "/* Tidemark export. It is complete only with its last line. */ /* Format 2. */ PRAGMA defer_foreign_keys=TRUE;\n";
 /// The last line of every export.
 pub const LAST_LINE: &str = "/* End of the Tidemark export. */ PRAGMA defer_foreign_keys=TRUE;\n";
 /// The prefix of an export that is sent as one transaction. sqlite3 recognises a dump by these lines.
@@ -26,29 +26,34 @@ pub const TRANSACTION_BEGIN: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION
 pub const TRANSACTION_END: &str = "COMMIT;\n";
 
 /// How the optional third line of an export begins.
-const CORRECTED_PREFIX: &str = "/* Groups of functions with corrected results: ";
+const OLD_GROUPS_PREFIX: &str = "/* Groups of functions with old results: ";
+/// The second line of an export of 0.3.0, all of whose results are old.
+const FORMER_SECOND_LINE: &str = "/* Tidemark export. It is complete only with its last line. */ PRAGMA defer_foreign_keys=TRUE;";
 /// An export's first three lines lie within this many bytes, also behind [`TRANSACTION_BEGIN`].
 const HEAD_BYTES: usize = 512;
 
-/// Returns the third line of an export. It has a bit for each group of SQL functions whose corrected results the database stores, and
-/// is empty if there is none. So the exports of releases before 0.4.0 are read rightly too.
-pub fn corrected_groups_line(groups: u16) -> String {
+/// Returns the third line of an export. It has a bit for each group of SQL functions whose uncorrected results the database stores, and
+/// is empty if there is none.
+pub fn old_groups_line(groups: u16) -> String {
     match groups {
         0 => String::new(),
-        _ => format!("{CORRECTED_PREFIX}{groups} */ {FIRST_LINE}"),
+        _ => format!("{OLD_GROUPS_PREFIX}{groups} */ {FIRST_LINE}"),
     }
 }
 
-/// Returns the groups of [`corrected_groups_line`], or `None` if `sql` does not begin as an export does.
-pub fn corrected_groups(sql: &str) -> Option<u16> {
+/// Returns the groups of [`old_groups_line`] if `sql` is an export, and otherwise none.
+pub fn old_groups(sql: &str) -> u16 {
+    let groups_of = |line: &str| match line {
+        FORMER_SECOND_LINE => Some(u16::MAX),
+        _ => line
+            .strip_prefix(OLD_GROUPS_PREFIX)?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok(),
+    };
     let head = &sql[..sql.floor_char_boundary(HEAD_BYTES)];
-    let mut lines = head.lines();
-    lines.find(|line| *line == SECOND_LINE.trim_end())?;
-    let third = lines
-        .next()
-        .and_then(|line| line.strip_prefix(CORRECTED_PREFIX));
-    let groups = third.and_then(|rest| rest.split(' ').next()?.parse().ok());
-    Some(groups.unwrap_or(0))
+    head.lines().find_map(groups_of).unwrap_or(0)
 }
 
 /// Selects the parts of a database to export.

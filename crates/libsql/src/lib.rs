@@ -30,9 +30,8 @@ unsafe extern "C" {
     /// Returns the groups of functions whose results the loaded schema stores.
     pub fn tidemark_stored_groups(connection: *mut sqlite3) -> u16;
 
-    /// Returns those stored groups whose results are the corrected ones, as all are taken to be in a file of another SQLite. It needs
-    /// an open transaction.
-    pub fn tidemark_exported_groups(connection: *mut sqlite3) -> u16;
+    /// Returns those stored groups whose results are old, which are none in a file of another SQLite. It needs an open transaction.
+    pub fn tidemark_old_groups(connection: *mut sqlite3) -> u16;
 
     /// Keeps changes of the schema from switching these groups between old and corrected results. Returns the former setting.
     pub fn tidemark_pin_groups(connection: *mut sqlite3, groups: u16) -> u16;

@@ -90,9 +90,9 @@ impl TruncationCheck {
     }
 }
 
+/// Returns a line's first comment, which is the same in all releases.
 fn comment_of(line: &str) -> &[u8] {
-    let comment = line.strip_suffix(FIRST_LINE).unwrap_or(line);
-    comment.trim_end().as_bytes()
+    line.split_inclusive("*/").next().unwrap_or(line).as_bytes()
 }
 
 /// Returns a warning if `sql` looks truncated. `sql` must start at a statement boundary.

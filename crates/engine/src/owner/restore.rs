@@ -6,7 +6,8 @@
 //!
 //! A connection reloads its schema only when the schema version in page 1 changes. If a restore lowered that version, a different
 //! schema could later reuse the number, and an idle connection would keep a stale schema. So if the past version differs from the
-//! current one, the restore writes the current version plus one, as SQLite's backup API does. All other bytes are restored exactly.
+//! current one, the restore writes the current version plus one, as SQLite's backup API does. It also keeps the bit that keeps a
+//! database away from older releases, since another restore may bring the present state back. All other bytes are restored exactly.
 //!
 //! A database that was never written, such as a new branch, has no cached schemas. There the version is restored exactly too.
 
@@ -22,6 +23,7 @@ use crate::files::genesis;
 use crate::files::hash::page_hash;
 use crate::files::spill::Spill;
 use crate::owner::overlay::PAGES_BYTES_MAX;
+use crate::read::snapshot::{ONCE_CORRECTED_BIT, ONCE_CORRECTED_BYTE};
 use crate::sql::run_control::Stamp;
 
 /// Where page 1 has the schema's version, big-endian.
@@ -63,7 +65,8 @@ impl Owner {
         if bytes > max {
             return Err(ExecuteError::TooLarge { bytes, max });
         }
-        let present = self.schema_version()?;
+        let header = self.newest_first_page()?;
+        let present: [u8; 4] = header[SCHEMA_VERSION].try_into().expect("four bytes");
         let is_first = base.seq == Seq::ZERO;
         let mut pages = TransactionBuilder::new();
         if bytes > Spill::UNRESERVED_BYTES_MAX {
@@ -82,6 +85,7 @@ impl Owner {
             if page == FIRST && !is_first && image[SCHEMA_VERSION] != present {
                 let next = u32::from_be_bytes(present).wrapping_add(1);
                 image[SCHEMA_VERSION].copy_from_slice(&next.to_be_bytes());
+                image[ONCE_CORRECTED_BYTE] |= header[ONCE_CORRECTED_BYTE] & ONCE_CORRECTED_BIT;
             }
             let added = pages.try_push(page, &image);
             added.map_err(|error| self.spill_error(error))?;
@@ -93,23 +97,20 @@ impl Owner {
         Ok(Some(transaction))
     }
 
-    /// Returns the schema version from the newest page 1, including pending transactions.
-    fn schema_version(&mut self) -> Result<[u8; 4], EngineError> {
-        let version = |image: &[u8; PAGE_SIZE]| -> [u8; 4] {
-            image[SCHEMA_VERSION].try_into().expect("four bytes")
-        };
+    /// Returns the newest page 1, including pending transactions.
+    fn newest_first_page(&mut self) -> Result<[u8; PAGE_SIZE], EngineError> {
         let pending = {
             let wal = self.lock()?;
             // A record's pages are sorted, so page 1 can only be its first.
             let mut newest = wal.pending().iter().rev().filter(|t| t.page_count() > 0);
             let first = newest.find(|transaction| transaction.page(0).0 == FIRST);
-            first.map(|transaction| version(transaction.page(0).1))
+            first.map(|transaction| *transaction.page(0).1)
         };
-        if let Some(version) = pending {
-            return Ok(version);
+        if let Some(image) = pending {
+            return Ok(image);
         }
         let mut image = [0; PAGE_SIZE];
         self.page(FIRST, &mut image)?;
-        Ok(version(&image))
+        Ok(image)
     }
 }

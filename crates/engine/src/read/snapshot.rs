@@ -11,6 +11,10 @@ use crate::read::readers::Reader;
 use crate::sql::engine_error;
 use crate::state::shared::{Shared, SnapshotInfo};
 
+/// Where the header says that the database has had corrected results. `stored-function-results.patch` sets this bit.
+pub(crate) const ONCE_CORRECTED_BYTE: usize = 74;
+pub(crate) const ONCE_CORRECTED_BIT: u8 = 0x80;
+
 /// Reads the raw pages of one applied state, in a read transaction on its own connection. The owner keeps writing, but the WAL
 /// cannot start over while a snapshot lives.
 #[derive(Debug)]
@@ -65,11 +69,9 @@ impl Snapshot {
     /// Whether the database stores corrected results of SQL functions, or did so in a state that a restore may bring back. A release
     /// before 0.4.0 could damage such a database by writing to it.
     pub fn stores_corrected_results(&mut self) -> Result<bool, EngineError> {
-        /// The byte of the header that `stored-function-results.patch` sets with the first such result.
-        const ONCE_CORRECTED: usize = 74;
         let mut first = [0; PAGE_SIZE];
         self.page(PageNo(1), &mut first)?;
-        Ok(first[ONCE_CORRECTED] != 0)
+        Ok(first[ONCE_CORRECTED_BYTE] & ONCE_CORRECTED_BIT != 0)
     }
 
     /// Reads a page as the files have it, even a damaged one. Only for callers that compare it with a hash themselves.

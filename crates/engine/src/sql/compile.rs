@@ -2,7 +2,7 @@
 
 use std::ffi::CStr;
 
-use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, corrected_groups};
+use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, old_groups};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::skip_to_statement;
 use tidemark_protocol::{Rules, Value};
@@ -33,8 +33,7 @@ impl Sql {
         self.check_view_memory()?;
         if run.options.access == Access::Write {
             // An export's rows and full-text indexes fit the results that its database had, so its old results stay old.
-            let old_groups = corrected_groups(text.sql).map_or(0, |corrected| !corrected);
-            self.connection.pin_groups(old_groups);
+            self.connection.pin_groups(old_groups(text.sql));
         }
         sink.begin_text();
         let mut prepared = if run.describe_only {

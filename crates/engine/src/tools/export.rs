@@ -63,7 +63,7 @@ fn dump(
     let mut schema = SchemaReader::default();
     read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;
     let mut literal = RealParser::new(sql)?;
-    let plan = schema.finish(options, sql.connection().corrected_groups())?;
+    let plan = schema.finish(options, sql.connection().old_groups())?;
     let mut dump = Dump::new(plan, output, |text: &str| literal.read(text));
     let statements = dump.statements();
     if !statements.is_empty() {

@@ -206,6 +206,43 @@ fn a_full_text_index_without_content_gets_the_text_that_it_has_indexed() {
     }
 }
 
+#[test]
+fn only_an_export_of_an_earlier_release_has_old_results_without_saying_so() {
+    let sql = format!(
+        "{}{VISITS}; CREATE INDEX i ON t(date(x));",
+        export(&Node::new())
+    );
+    for (sql, day) in [
+        (sql.replace("/* Format 2. */ ", ""), OLD_DAY),
+        (sql, RIGHT_DAY),
+    ] {
+        let mut node = Node::new();
+        import(&mut node, &sql);
+        expect_day(&mut node, day);
+    }
+}
+
+#[test]
+fn a_new_full_text_index_in_an_old_database_agrees_with_its_generated_column() {
+    for (old, day) in [
+        ("CREATE VIRTUAL TABLE other USING fts5(a)", RIGHT_DAY),
+        (
+            "CREATE VIRTUAL TABLE other USING fts5(a, content='')",
+            OLD_DAY,
+        ),
+        ("CREATE INDEX i ON t(date(x))", OLD_DAY),
+    ] {
+        let mut node = upgraded(&format!("{VISITS}; {old}"));
+        node.commit(
+            "ALTER TABLE t ADD day AS (date(x));
+             CREATE VIRTUAL TABLE f USING fts5(day, content=t);
+             INSERT INTO f(rowid, day) SELECT rowid, date(x) FROM t NOT INDEXED;
+             INSERT INTO f(f, rank) VALUES ('integrity-check', 1)",
+        );
+        expect_day(&mut node, day);
+    }
+}
+
 /// The fault comes from converting 2^64 to an integer, whose result depends on the processor.
 #[cfg(target_arch = "x86_64")]
 #[test]

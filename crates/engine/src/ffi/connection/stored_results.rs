@@ -15,10 +15,10 @@ impl Connection {
         unsafe { c::tidemark_set_older_writers(self.raw, c_int::from(has_some)) };
     }
 
-    /// Returns the groups whose corrected results the database stores. A transaction must be open.
-    pub(crate) fn corrected_groups(&self) -> u16 {
+    /// Returns the groups whose old results the database stores. A transaction must be open.
+    pub(crate) fn old_groups(&self) -> u16 {
         // SAFETY: the connection is open.
-        unsafe { c::tidemark_exported_groups(self.raw) }
+        unsafe { c::tidemark_old_groups(self.raw) }
     }
 
     /// Keeps later changes of the schema from switching the results of these groups. Returns the groups that were pinned before.

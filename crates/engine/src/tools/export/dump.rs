@@ -8,7 +8,7 @@
 //! ```text
 //! PRAGMA defer_foreign_keys=TRUE;
 //! /* Tidemark export. … */ PRAGMA …;            an import then demands the last line
-//! /* Groups of functions … */ PRAGMA …;         if the database stores corrected results
+//! /* Groups of functions … */ PRAGMA …;         if the database stores their old results
 //! CREATE TABLE …;                               all, in the order in which they were made
 //! CREATE UNIQUE INDEX …;                        those that foreign keys need
 //! INSERT INTO "t" ("a","b") VALUES(1,'x');

@@ -260,7 +260,6 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("made.db");
         let text = "PRAGMA defer_foreign_keys=TRUE;\n\
-            /* Groups of functions with corrected results: 256 */ PRAGMA defer_foreign_keys=TRUE;\n\
             CREATE TABLE child(id INTEGER PRIMARY KEY AUTOINCREMENT, of REFERENCES parent(id));\n\
             CREATE TABLE parent(id INTEGER PRIMARY KEY);\n\
             PRAGMA writable_schema=ON;\n\

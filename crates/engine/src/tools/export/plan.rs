@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use tidemark_protocol::dump::{
-    DumpOptions, FIRST_LINE, LAST_LINE, SECOND_LINE, corrected_groups_line, quote_text, quoted,
+    DumpOptions, FIRST_LINE, LAST_LINE, SECOND_LINE, old_groups_line, quote_text, quoted,
 };
 
 use super::schema::{Object, Schema, Storage};
@@ -61,7 +61,7 @@ impl Plan {
     pub(super) fn new(
         schema: &Schema,
         options: &DumpOptions,
-        corrected_groups: u16,
+        old_groups: u16,
     ) -> Result<Self, PlanError> {
         let is_there = |name: &&String| schema.tables().any(|object| object.name == **name);
         if let Some(missing) = options.tables.iter().find(|name| !is_there(name)) {
@@ -80,7 +80,7 @@ impl Plan {
         let mut exported = part.tables();
         let mut text = [FIRST_LINE, SECOND_LINE].concat();
         if part.has_schema() {
-            text.push_str(&corrected_groups_line(corrected_groups));
+            text.push_str(&old_groups_line(old_groups));
         }
         // Create all tables before the first row, unlike D1: a row may reference a table that was created later.
         let mut schema_is_writable = false;

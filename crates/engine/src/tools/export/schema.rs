@@ -90,12 +90,8 @@ impl SchemaReader {
         texts.map(without_params)
     }
 
-    pub(super) fn finish(
-        self,
-        options: &DumpOptions,
-        corrected_groups: u16,
-    ) -> Result<Plan, PlanError> {
-        Plan::new(&Schema::from(self), options, corrected_groups)
+    pub(super) fn finish(self, options: &DumpOptions, old_groups: u16) -> Result<Plan, PlanError> {
+        Plan::new(&Schema::from(self), options, old_groups)
     }
 }
 
