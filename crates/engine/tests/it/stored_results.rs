@@ -192,7 +192,8 @@ fn a_full_text_index_without_content_gets_the_text_that_it_has_indexed() {
              INSERT INTO gone VALUES (date(old.x));
          END;
          INSERT INTO viewed(viewed) VALUES ('rebuild');
-         INSERT INTO fed(rowid, day) SELECT rowid, date(x) FROM t"
+         CREATE TRIGGER feed INSTEAD OF INSERT ON days BEGIN INSERT INTO fed(rowid, day) VALUES (new.id, new.day); END;
+         INSERT INTO days SELECT rowid, date(x) FROM t"
     );
     for (mut node, day) in old_and_new(&sql) {
         let found = node.read(&format!("SELECT day FROM viewed('\"{day}\"')"));
