@@ -22,6 +22,7 @@ use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
+use crate::resignation::Resignations;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
 use crate::transfer_pause::ProposalHold;
@@ -88,6 +89,7 @@ pub(crate) struct Inner {
     /// Bytes of the appends that were sent to other voters.
     pub(crate) sent_bytes: Counter,
     pub(crate) hold: ProposalHold,
+    pub(crate) resignations: Resignations,
     /// Held during a change of the membership or of the leader.
     pub(crate) changing: Mutex<()>,
     /// Held while a snapshot is built.

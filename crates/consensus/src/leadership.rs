@@ -35,23 +35,25 @@ pub struct Leadership {
     /// Newest term known.
     pub term: Term,
     /// This node leads `term`, and the blank entry that opens the term is applied here: the local state is
-    /// the newest committed one, and work may begin.
+    /// the newest committed one, and work may begin. After a resignation it is false for the rest of `term`.
     pub leading: bool,
-    /// The leader of `term`, if known.
+    /// The leader of `term`, if known. A node that has resigned does not name itself.
     pub leader: Option<LeaderInfo>,
 }
 
 /// Keeps `publish` up to date until the core task ends, then withdraws the leadership. `applied_term` is the term of
-/// the newest entry applied here.
+/// the newest entry applied here, and `ended_term` is the last term that this node has given up.
 pub(crate) async fn publish_leadership(
     mut server: alias::WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     mut applied_term: watch::Receiver<Term>,
+    mut ended_term: watch::Receiver<Option<Term>>,
     publish: watch::Sender<Leadership>,
 ) {
     loop {
-        // Read both watches after every wakeup. A change between the two reads causes another wakeup.
+        // Read all watches after every wakeup. A change between the reads causes another wakeup.
         let applied = *applied_term.borrow_and_update();
-        let seen = observe(&server.borrow_watched(), applied);
+        let ended = *ended_term.borrow_and_update();
+        let seen = observe(&server.borrow_watched(), applied, ended);
         publish.send_if_modified(|current| {
             let changed = *current != seen;
             if changed {
@@ -63,6 +65,7 @@ pub(crate) async fn publish_leadership(
         let core_lives = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = applied_term.changed() => changed.is_ok(),
+            Ok(()) = ended_term.changed() => true,
         };
         if !core_lives {
             publish.send_modify(|current| current.leading = false);
@@ -71,15 +74,17 @@ pub(crate) async fn publish_leadership(
     }
 }
 
-fn observe(server: &RaftServerMetrics<Cell>, applied: Term) -> Leadership {
+fn observe(server: &RaftServerMetrics<Cell>, applied: Term, ended: Option<Term>) -> Leadership {
     let term = Term(server.vote.leader_id().term);
     let leads = server.state == ServerState::Leader && server.vote.is_committed();
     let membership = server.membership_config.membership();
+    let lasts = ended != Some(term);
     Leadership {
         term,
-        leading: leads && applied == term,
+        leading: leads && lasts && applied == term,
         leader: server
             .current_leader
+            .filter(|_| lasts)
             .map(|id| LeaderInfo::new(id, membership.get_node(&id))),
     }
 }

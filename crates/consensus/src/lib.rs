@@ -66,6 +66,7 @@ mod offline;
 mod proposal;
 mod repair;
 mod request_table;
+mod resignation;
 mod rpc;
 mod runtime;
 mod sabotage;

@@ -22,6 +22,7 @@ use crate::leadership::publish_leadership;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
+use crate::resignation::{Resignations, watch_majority};
 use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::network::Network;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress, Signals};
@@ -111,12 +112,14 @@ impl Consensus {
         raft.run();
 
         let (publish, leadership) = watch::channel(Leadership::default());
+        let resignations = Resignations::default();
+        let ended_terms = resignations.ended.subscribe();
         let tasks = Tasks::default();
         failure.spawn(&tasks, "publish the leadership", {
             let (server, metrics) = (raft.server_metrics(), raft.metrics());
             let (failure, stopping) = (failure.clone(), stopping.clone());
             async move {
-                publish_leadership(server, applied_terms, publish).await;
+                publish_leadership(server, applied_terms, ended_terms, publish).await;
                 // The core task has ended. Unless it was stopped, that is a failure.
                 let ended = metrics.borrow_watched().running_state.clone();
                 match ended {
@@ -156,6 +159,7 @@ impl Consensus {
                 leadership,
                 lease: config.election_max,
                 hold: ProposalHold::default(),
+                resignations,
                 changing: Mutex::default(),
                 snapshot: Mutex::new(()),
                 persists,
@@ -177,6 +181,11 @@ impl Consensus {
         let stopping = inner.stopping.clone();
         failure.spawn(tasks, "upgrade the log", async move {
             stopping.run_until_cancelled(enabling).await;
+        });
+        let watching = watch_majority(Arc::downgrade(&consensus.inner.0));
+        let stopping = inner.stopping.clone();
+        failure.spawn(tasks, "watch the majority", async move {
+            stopping.run_until_cancelled(watching).await;
         });
         Ok(consensus)
     }

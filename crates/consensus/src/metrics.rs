@@ -85,6 +85,8 @@ impl Collector for ConsensusCollector {
         let leading = self.0.leadership().borrow().leading;
         let help = "Whether this node leads its cell: 1 or 0";
         out.gauge("leading", help, leading.into())?;
+        let help = "Times that this node resigned as the leader";
+        out.put("resignations", help, &self.0.inner.resignations.count)?;
         out.gauge("term", "Newest term known", now.term.0)?;
         let help = "Last entry appended, flushed or not";
         out.gauge("appended_index", help, index(now.appended))?;

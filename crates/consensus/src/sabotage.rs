@@ -10,7 +10,7 @@ pub(crate) fn skips_fsync() -> bool {
     false
 }
 
-/// A leader answers reads without its lease.
+/// A leader answers reads without its lease, and does not resign without a majority.
 pub(crate) fn ignores_lease() -> bool {
     fail_point!("sabotage::lease", |_| true);
     false

@@ -12,6 +12,7 @@ mod lease;
 mod log;
 mod membership;
 mod network;
+mod resignation;
 mod single_voter;
 mod slow_disk;
 mod snapshot;

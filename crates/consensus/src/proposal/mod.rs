@@ -114,6 +114,9 @@ impl Consensus {
         if !inner.fence.holds(term) {
             return Some(Refusal::NotLeader { leader: leader() });
         }
+        if inner.resignations.has_ended(term) {
+            return Some(Refusal::NotLeader { leader: None });
+        }
         inner.hold.is_on(term).then_some(Refusal::Lease)
     }
 }
