@@ -63,11 +63,13 @@ pub(crate) struct Metrics {
     pub(crate) audit_violations: Counter,
     pub(crate) audited_bytes: Counter,
     pub(crate) open_databases: Gauge,
+    pub(crate) broken_links: Gauge,
     pub(crate) disk_room: Gauge,
     pub(crate) disk_refusals: Counter,
     installed: Counter,
     fetched_pages: Counter,
     kept_pages: Counter,
+    stalled_seconds: Gauge,
 }
 
 impl Metrics {
@@ -93,11 +95,13 @@ impl Metrics {
             audit_violations: Counter::default(),
             audited_bytes: Counter::default(),
             open_databases: Gauge::default(),
+            broken_links: Gauge::default(),
             disk_room: Gauge::default(),
             disk_refusals: Counter::default(),
             installed: Counter::default(),
             fetched_pages: Counter::default(),
             kept_pages: Counter::default(),
+            stalled_seconds: Gauge::default(),
         };
         let registry = registry.sub_registry_with_prefix("tidemark_primary");
         // Create both series at zero, so that a rate query sees their first increment.
@@ -143,6 +147,8 @@ impl Metrics {
         add(registry, "audited_bytes", help, &this.audited_bytes);
         let help = "Databases whose files are open, as of the last look, once a second";
         add(registry, "open_databases", help, &this.open_databases);
+        let help = "Members of the cell that this node does not reach";
+        add(registry, "broken_links", help, &this.broken_links);
         let help = "Disk space that this voter has for writes that make a database larger";
         add(registry, "disk_room_bytes", help, &this.disk_room);
         let help = "Writes that were refused because a voter's disk is full";
@@ -153,6 +159,8 @@ impl Metrics {
         add(registry, "fetched_pages", help, &this.fetched_pages);
         let help = "Pages that were the same and came from the old copy";
         add(registry, "kept_pages", help, &this.kept_pages);
+        let help = "Time that this follower has been behind its cell without applying an entry";
+        add(registry, "stalled_seconds", help, &this.stalled_seconds);
         this
     }
 
@@ -204,6 +212,11 @@ impl Metrics {
         self.installed.inc();
         self.fetched_pages.inc_by(fetched);
         self.kept_pages.inc_by(kept);
+    }
+
+    pub(crate) fn stalled(&self, time: Duration) {
+        let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        self.stalled_seconds.set(seconds);
     }
 
     pub(crate) fn damaged(&self) {

@@ -14,6 +14,7 @@ mod export;
 mod follower_copy;
 mod node;
 mod operations;
+mod progress;
 mod replicas;
 mod routes;
 mod tasks;
@@ -70,6 +71,7 @@ pub struct Primary {
     shipper: Arc<Shipper>,
     /// Whether this voter has caught up once since it started. Never reset, so that a brief lag does not fail readiness checks.
     caught_up: AtomicBool,
+    progress: parking_lot::Mutex<progress::Progress>,
     /// Notified when leftover data of an erased database is found on this node.
     remains_found: tokio::sync::Notify,
     new_replicas: Arc<NewReplicas>,
@@ -237,6 +239,7 @@ impl Primary {
             membership,
             shipper,
             caught_up: AtomicBool::new(false),
+            progress: parking_lot::Mutex::default(),
             remains_found: tokio::sync::Notify::new(),
             new_replicas,
             stop,

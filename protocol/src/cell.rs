@@ -126,6 +126,35 @@ pub struct CellIntroduction {
     /// The node's clock readings. Versions before 0.4.0 omit them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReading>,
+    /// The node's trouble with its links, if it has any. Versions before 0.4.0 omit it.
+    #[serde(default, skip_serializing_if = "LinkReport::is_empty")]
+    pub links: LinkReport,
+}
+
+/// What a member reports about its links to the other members.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LinkReport {
+    /// The links on which the member's last probe got no answer.
+    pub failing: Vec<FailingLink>,
+    /// Whether the member has lately resigned as the leader because of broken links.
+    pub resigned: bool,
+}
+
+impl LinkReport {
+    fn is_empty(&self) -> bool {
+        self.failing.is_empty() && !self.resigned
+    }
+}
+
+/// A link on which one member's probes of another get no answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailingLink {
+    /// The member that probes.
+    pub from: NodeId,
+    /// The member that is not reached.
+    pub to: NodeId,
+    /// For how long all probes have failed, in milliseconds.
+    pub ms: u64,
 }
 
 /// A voter's free disk space for writes, in bytes.

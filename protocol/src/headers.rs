@@ -6,6 +6,8 @@ pub const BOOKMARK: &str = "x-d1-bookmark";
 pub const SESSION: &str = "x-cf-d1-session-commit-token";
 /// The UUID or name of the database that a Worker's D1 binding addresses.
 pub const DATABASE: &str = "x-d1-database-id";
+/// In a response of `/ready`: which members of the cell do not reach which others, as a text for people.
+pub const BROKEN_LINKS: &str = "tidemark-broken-links";
 /// The required freshness: `linearizable`, `max-staleness=500ms` or `at=2026-12-17T23:49:31Z`. See [`crate::contract::ReadHeader`].
 pub const READ: &str = "tidemark-read";
 /// In a response: the wait, the staleness and the reason for forwarding. See [`crate::contract::Delivered`].

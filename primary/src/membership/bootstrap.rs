@@ -221,6 +221,7 @@ mod tests {
             knows_cells: true,
             room: None,
             clock: None,
+            links: Default::default(),
         }
     }
 

@@ -38,10 +38,11 @@ impl Membership {
             let own = self.consensus.disk_space();
             let gauge = &context.metrics.disk_room;
             gauge.set(i64::try_from(own.free_for_growth()).unwrap_or(i64::MAX));
+            let may_lead = |node| self.links.lock().may_lead(node);
             let better = self
                 .tracker
                 .serves()
-                .then(|| room.better_leader(&self.consensus, own));
+                .then(|| room.better_leader(&self.consensus, own, may_lead));
             let is_urgent = DiskAccounting::is_filled_externally(&self.consensus);
             let wait = if is_urgent {
                 URGENT_HANDOVER_DELAY

@@ -22,6 +22,8 @@ mod clocks;
 mod disks;
 mod join;
 mod jurisdictions;
+mod link_watch;
+mod links;
 mod members_table;
 mod own_removal;
 mod peers;
@@ -43,13 +45,14 @@ use tidemark_protocol::cell::CellVoter;
 use tidemark_protocol::clock::ClockStep;
 use tokio::sync::{Mutex, RwLock, watch};
 
+use self::links::Links;
 use self::peers::Peers;
 use self::probes::MemberReport;
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
 use crate::error::{MembershipError, PrimaryError};
-use crate::leader_tracker::LeaderTracker;
+use crate::leader_tracker::{LeaderTracker, timeouts_factor};
 
 /// This file is written before a node asks to join a cell.
 const JOINING_FILE: &str = "joining";
@@ -75,6 +78,7 @@ pub(crate) struct Membership {
     change: Mutex<()>,
     /// The last answers of the other members to this node's probes.
     probed: parking_lot::Mutex<BTreeMap<NodeId, MemberReport>>,
+    links: parking_lot::Mutex<Links>,
     /// Shared while a database with a jurisdiction is created. Exclusive while a member's region is checked and recorded.
     placement: RwLock<()>,
     /// The reason why this node cannot be part of its cell, once there is one.
@@ -94,6 +98,7 @@ impl Membership {
     ) -> Arc<Self> {
         Arc::new(Self {
             peers: Peers::new(&config, &environment.connector, votes),
+            links: parking_lot::Mutex::new(Links::new(config.node, timeouts_factor())),
             config,
             consensus: catalogue.tracker.consensus.clone(),
             tracker: Arc::clone(&catalogue.tracker),
@@ -140,6 +145,7 @@ impl Membership {
         tasks.spawn("watch the members' regions", this().watch_regions());
         tasks.spawn("lead in the wanted region", this().enforce_leader_region());
         tasks.spawn("watch the voters' disks", this().watch_disks());
+        tasks.spawn("watch the members' links", this().watch_links());
         tasks.spawn("keep the time on record", this().persist_clock_loop());
         let this = this();
         tasks.spawn("enter the cell and watch for removal", async move {

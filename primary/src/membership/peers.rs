@@ -15,17 +15,24 @@ use tidemark_protocol::cell::{
 };
 use tidemark_protocol::headers::{LEADER, SERVED_BY};
 use tidemark_protocol::{NodeId, Region};
+use tokio::task::JoinHandle;
 
 use crate::config::PrimaryConfig;
 
 /// Timeout for fetching a node's description.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a probe stays open, even if its caller no longer waits.
+const LATE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a join request. It exceeds the leader's own timeouts.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Every node's response at this path names its region and id in a header, even if the node is not ready.
 const READY_PATH: &str = "/ready";
 /// The size limit of a response, which lists at most a few members.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
+/// The header that makes a probe large. Its receiver ignores it.
+const PADDING_HEADER: &str = "padding";
+/// The padding fills at least one packet, even on a network with jumbo frames.
+const PADDING_BYTES: usize = 10 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
@@ -76,12 +83,29 @@ impl Peers {
         call(url, self.client.get(url, CELL_PATH), INTRODUCTION_TIMEOUT).await
     }
 
-    /// Like [`Peers::introduction`], on a connection that stays open.
-    pub(super) async fn introduction_pooled(
+    /// Like [`Peers::introduction`], on a connection that stays open. Returns `None` if the node is reached, but refuses.
+    ///
+    /// The probe runs in a task, so that a late answer still returns its connection to the pool. A node at its connection limit
+    /// would accept no new one, and its link would seem broken.
+    pub(super) fn probe(
         &self,
         url: &str,
-    ) -> Result<CellIntroduction, PeerError> {
-        call(url, self.pooled.get(url, CELL_PATH), INTRODUCTION_TIMEOUT).await
+        is_padded: bool,
+    ) -> JoinHandle<Result<Option<CellIntroduction>, PeerHttpError>> {
+        let mut request = self.pooled.get(url, CELL_PATH);
+        if is_padded {
+            request = request.header(PADDING_HEADER, "X".repeat(PADDING_BYTES));
+        }
+        tokio::spawn(async move {
+            match request
+                .with_crc()
+                .call(LATE_PROBE_TIMEOUT, ANSWER_BYTES_MAX)
+                .await
+            {
+                Err(PeerHttpError::Refused(_)) => Ok(None),
+                answer => answer.map(Some),
+            }
+        })
     }
 
     /// Fetches the region of a node that runs 0.1.0, which reports it only in the `SERVED_BY` response header.

@@ -74,7 +74,8 @@ impl Membership {
                 .find(|member| member.node == self.config.node)?;
             let fit = members
                 .iter()
-                .filter(|member| is_preferred(leader, member) && keeps_up(member, had));
+                .filter(|member| is_preferred(leader, member) && keeps_up(member, had))
+                .filter(|member| self.links.lock().may_lead(member.node));
             let since = |node: NodeId| {
                 kept_up_since
                     .get(&node)

@@ -12,12 +12,12 @@ use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
 use tidemark_protocol::env::Clock as _;
 use tidemark_protocol::{NodeId, Region};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::Membership;
 
 /// Time for a member to answer, also on a new connection with TLS.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many round-trip samples are kept. The shortest is reported, as others may include a handshake or a load spike.
 const SAMPLES: usize = 5;
 /// Number of round trips that must be measured before one is reported.
@@ -46,7 +46,7 @@ impl Membership {
         self.probed.lock().retain(|node, _| is_member(node));
         let asked_ms = self.clock.monotonic_ms();
         let asked = others.iter().map(|member| async move {
-            let answer = timeout(PROBE_TIMEOUT, self.probe(member)).await.ok()??;
+            let answer = self.probe(member, PROBE_TIMEOUT).await?;
             Some((answer, self.clock.monotonic_ms()))
         });
         let answers = Vec::from_iter(join_all(asked).await.into_iter().flatten());
@@ -70,21 +70,39 @@ impl Membership {
         }
     }
 
-    async fn probe(&self, member: &MemberStatus) -> Option<CellIntroduction> {
+    /// Asks one member, and records its answer or that none came in time.
+    pub(super) async fn probe(
+        &self,
+        member: &MemberStatus,
+        within: Duration,
+    ) -> Option<CellIntroduction> {
         let peers = &self.peers;
         let way = peers.url_of(member.node, &member.address);
         let note_room = self.databases.context.disk_room.begin_probe(member.node);
         let asked = Instant::now();
-        let answer = peers.introduction_pooled(way).await.ok()?;
-        let round_trip = asked.elapsed();
-        if (answer.node, answer.incarnation) != (member.node, member.incarnation) {
+        let is_padded = self.links.lock().is_stuck(member.node);
+        let Ok(Ok(Ok(answer))) = timeout_at(asked + within, peers.probe(way, is_padded)).await
+        else {
+            self.links
+                .lock()
+                .note_failure(member.node, asked, Instant::now());
             return None;
-        }
+        };
+        let round_trip = asked.elapsed();
+        let answer =
+            answer.filter(|it| (it.node, it.incarnation) == (member.node, member.incarnation));
+        let its_links = answer.as_ref().map(|it| it.links.clone());
+        self.links
+            .lock()
+            .note_answer(member.node, its_links.unwrap_or_default());
+        let answer = answer?;
         note_room(answer.room);
         let location = answer.location.as_ref();
         let region = match location {
             Some(location) => Some(location.region.clone()),
-            None => peers.region_from_header(member.node, way).await,
+            None => timeout_at(asked + within, peers.region_from_header(member.node, way))
+                .await
+                .ok()?,
         };
         let mut all = self.probed.lock();
         let report = all.entry(member.node).or_default();

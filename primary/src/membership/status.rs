@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidemark_consensus::LogIndex;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{CellIntroduction, CellMember, CellStatus};
+use tokio::time::Instant;
 
 use super::Membership;
 use crate::pipeline::room_of;
@@ -30,6 +31,7 @@ impl Membership {
     /// Describes this node to other members.
     pub(super) async fn introduction(&self) -> CellIntroduction {
         let leadership = self.consensus.leadership().borrow().clone();
+        let links = self.links.lock().report(Instant::now());
         CellIntroduction {
             node: self.config.node,
             incarnation: self.config.incarnation,
@@ -44,6 +46,7 @@ impl Membership {
             backup: self.has_backup(self.config.node),
             clock: Some(self.clock.reading()),
             knows_cells: true,
+            links,
             room: Some(room_of(self.consensus.disk_space_for_leader())),
         }
     }

@@ -166,7 +166,12 @@ impl DiskAccounting {
     }
 
     /// Returns a follower that should lead, because this node's disk is nearly full and a majority of others has plenty.
-    pub(crate) fn better_leader(&self, consensus: &Consensus, own: Space) -> Option<NodeId> {
+    pub(crate) fn better_leader(
+        &self,
+        consensus: &Consensus,
+        own: Space,
+        may_lead: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let (followers, majority) = self.followers(consensus, true);
         let margins = match Self::is_filled_externally(consensus) {
             true => URGENT_MARGINS,
@@ -174,7 +179,8 @@ impl DiskAccounting {
         };
         let with_plenty = self.with_free_space(followers, margins * own.margin());
         let is_better = own.free_for_growth() < own.margin() && with_plenty.len() >= majority;
-        is_better.then(|| with_plenty[0].node)
+        let best = with_plenty.iter().find(|it| may_lead(it.node))?;
+        is_better.then_some(best.node)
     }
 
     /// Keeps the followers that have more than `bytes` free for growth after storing all admitted transactions.
@@ -227,7 +233,7 @@ impl DiskAccounting {
         {
             if full.node == self.node
                 && Self::is_filled_externally(consensus)
-                && self.better_leader(consensus, space).is_some()
+                && self.better_leader(consensus, space, |_| true).is_some()
             {
                 let text =
                     "the leader's disk is full, and another voter is about to lead; try again";

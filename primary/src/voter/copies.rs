@@ -22,6 +22,8 @@ impl Copies for Primary {
         let position = self.databases.position(entry.id);
         let stale = if self.tracker.contact.election_wait().is_zero() {
             Some("this voter has no contact with a majority of its cell")
+        } else if self.progress.lock().is_stale() {
+            Some("this voter has fallen behind its cell")
         } else if position.is_none() {
             Some("this voter's copy is being repaired")
         } else {

@@ -282,8 +282,25 @@ impl Health for Primary {
         Ok(())
     }
 
+    fn broken_links(&self) -> Vec<(NodeId, NodeId)> {
+        self.membership.broken_links()
+    }
+
     fn has_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Relaxed)
+    }
+
+    fn check_lag(&self) -> Result<(), Failure> {
+        if let Some(leader) = self.tracker.other_leader()
+            && self
+                .broken_links()
+                .contains(&(self.config.node, leader.node))
+        {
+            return Err(Failure::unavailable(
+                "this voter cannot connect to its leader, so it cannot forward requests: use another node",
+            ));
+        }
+        self.progress.lock().check_ready()
     }
 
     fn ready(&self) -> Result<(), Failure> {

@@ -26,6 +26,7 @@ impl Primary {
             contact.follow(&voter.consensus, &voter.stop).await;
         });
         tasks.spawn("see whether this voter has caught up", this().catch_up());
+        tasks.spawn("see whether this voter advances", this().watch_progress());
         tasks.spawn("follow the leadership", this().follow_leadership());
         let voter = this();
         let follow = async move { voter.resources.follow_catalogue().await };

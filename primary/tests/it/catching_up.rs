@@ -3,7 +3,8 @@
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use tidemark_host::DiskPath;
-use tidemark_protocol::{DatabaseId, NodeId, PAGE_SIZE};
+use tidemark_protocol::{DatabaseId, Health, NodeId, PAGE_SIZE};
+use tidemark_watch::Copies;
 
 use crate::calls::Operations;
 use crate::harness::{named, request};
@@ -143,4 +144,34 @@ async fn log_is_applied_while_a_repair_stalls_and_the_new_copy_misses_nothing() 
     let sent = cell.images.get(db).sent;
     assert!(sent.iter().all(|bytes| *bytes < 12 * PAGE_SIZE), "{sent:?}");
     check_remembered(&cell, node, db, &[101, 500, 501]).await;
+}
+
+/// The leader's heartbeats keep arriving, so only the lack of progress shows that the copy is old.
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_that_hears_the_leader_but_does_not_advance_is_stale_and_not_ready() {
+    let cell = Cell::start_tuned(short_log).await;
+    let db = filled(&cell, "shop", 100).await;
+    // After a purge, the follower's catalogue lists the database even without a replay of the log.
+    let written = write_past(&cell, db, 20, 1000).await;
+    cell.settled().await;
+    let (absent, last) = kill_a_follower(&cell).await;
+    write_past(&cell, db, last, written).await;
+    cell.images.set(db, |images| images.break_after = Some(0));
+    cell.start_voter(absent).await;
+    let mut running = cell.running().into_iter();
+    let (_, follower) = running.find(|(node, _)| *node == absent).unwrap();
+    let stale = || Copies::find(&*follower, db).map(|copy| copy.stale);
+
+    eventually("the copy is stale", async || {
+        stale()?.filter(|reason| reason.contains("behind"))
+    })
+    .await;
+    eventually("it is not ready", async || follower.check_lag().err()).await;
+    assert!(cell.counted(absent, "tidemark_primary_stalled_seconds") >= 10);
+
+    cell.images.set(db, |images| images.break_after = None);
+    eventually("it has caught up", async || {
+        (stale() == Some(None) && follower.check_lag().is_ok()).then_some(())
+    })
+    .await;
 }

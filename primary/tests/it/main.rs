@@ -20,6 +20,7 @@ mod layers;
 mod regions;
 mod repair;
 mod requests;
+mod resignation;
 mod stream;
 mod voters;
 mod writes;

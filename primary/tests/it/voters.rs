@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use axum::extract::{Request, State};
+use axum::middleware::map_request_with_state;
 use prometheus_client::registry::Registry;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_net::ClusterSecret;
@@ -16,6 +18,7 @@ use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, Incarnation, Lists, NodeId, Position, Sql,
 };
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
 use crate::calls::{Operations, sent};
 use crate::harness::start_registered;
@@ -29,6 +32,8 @@ pub(crate) const SECRET: &str = "secret of the cell";
 /// The voters, running or not.
 pub(crate) struct Cell {
     pub(crate) images: ImageLink,
+    /// The voter at which new requests get no answer. Its own requests still do.
+    pub(crate) unreachable: watch::Sender<Option<NodeId>>,
     voters: Vec<Voter>,
     tune: fn(PrimaryConfig) -> PrimaryConfig,
     running: Mutex<BTreeMap<NodeId, Running>>,
@@ -57,6 +62,7 @@ impl Cell {
         let cell = Self {
             voters: voters.to_vec(),
             images: ImageLink::default(),
+            unreachable: watch::Sender::new(None),
             tune,
             running: Mutex::default(),
             starts: AtomicU16::new(0),
@@ -90,6 +96,7 @@ impl Cell {
             .build()
             .unwrap();
         let images = self.images.clone();
+        let firewall = map_request_with_state((node, self.unreachable.subscribe()), hold_request);
         let started = runtime.spawn(async move {
             // The runtime of a voter that was just killed may still hold the address.
             let mut poller = Poller::new("the address is free");
@@ -107,7 +114,8 @@ impl Cell {
                     Err(_held) => poller.pause().await,
                 }
             };
-            tokio::spawn(axum::serve(listener, images.around(primary.routes())).into_future());
+            let routes = images.around(primary.routes()).layer(firewall);
+            tokio::spawn(axum::serve(listener, routes).into_future());
             (primary, registry)
         });
         let (primary, registry) = started.await.unwrap();
@@ -249,6 +257,16 @@ impl Drop for Cell {
     fn drop(&mut self) {
         self.kill_all();
     }
+}
+
+/// Holds a request back while its voter is unreachable.
+async fn hold_request(
+    State((node, mut unreachable)): State<(NodeId, watch::Receiver<Option<NodeId>>)>,
+    request: Request,
+) -> Request {
+    // The wait fails only when the test ends.
+    let _ = unreachable.wait_for(|it| *it != Some(node)).await;
+    request
 }
 
 /// Polls `look` until it returns a value. Panics on timeout.

@@ -205,12 +205,17 @@ pub trait Health: Send + Sync {
         self.ready()
     }
 
+    /// The broken links that a voter knows of in its cell. The first member of each pair does not reach the second.
+    fn broken_links(&self) -> Vec<(NodeId, NodeId)> {
+        Vec::new()
+    }
+
     /// Whether a voter has caught up with its cell since it started, so that another voter may stop. A replica always has.
     fn has_caught_up(&self) -> bool {
         true
     }
 
-    /// Fails if a replica is so far behind that clients should go elsewhere. It still serves.
+    /// Fails if the node is so far behind that clients should go elsewhere. It still serves.
     fn check_lag(&self) -> Result<(), Failure> {
         Ok(())
     }
