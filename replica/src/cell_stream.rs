@@ -22,6 +22,7 @@ use crate::freshness::FreshnessProbes;
 use crate::metrics::Age;
 use crate::outbox::Outbox;
 use crate::sources::Sources;
+use crate::stalls::Stalls;
 use crate::term_file::TermFile;
 
 /// The folder that has a folder for each other cell, with its term and its epoch.
@@ -49,6 +50,7 @@ pub(crate) struct CellStream {
     source_region: Mutex<Option<Region>>,
     /// Since when the stream has been needed but disconnected. `None` while it is connected.
     disconnected_since: Mutex<Option<Instant>>,
+    stalls: Mutex<Stalls>,
 }
 
 /// Keeps a stream connected.
@@ -81,6 +83,7 @@ impl CellStream {
             outbox: Mutex::new(None),
             source_region: Mutex::new(None),
             disconnected_since: Mutex::new(Some(Instant::now())),
+            stalls: Mutex::default(),
         }))
     }
 
@@ -124,6 +127,16 @@ impl CellStream {
     pub(crate) fn note_disconnected(&self) {
         let mut since = self.disconnected_since.lock();
         since.get_or_insert_with(Instant::now);
+    }
+
+    /// Notes that a connection has timed out after it was silent for `silence`.
+    pub(crate) fn note_timeout(&self, silence: Duration) {
+        self.stalls.lock().record(Instant::now(), silence);
+    }
+
+    /// For how long one connection after the other has timed out.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.stalls.lock().duration(Instant::now())
     }
 
     /// Whether a source was accepted, and is followed now.

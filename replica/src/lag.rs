@@ -1,7 +1,7 @@
 //! How far this replica is behind, for its metrics and for `/ready`.
 //!
 //! A copy is behind from when it needs an image until it has received all that was committed. The whole stream is behind by the
-//! time that its last probe took.
+//! time that its last probe took, or by the time for which its connections have [kept timing out](crate::stalls).
 //!
 //! `/ready` should fail only if another replica may do better. So it ignores lag in three cases:
 //!
@@ -60,7 +60,8 @@ fn copies_behind(state: &ReplicaState) -> Vec<Behind> {
 
 fn lag<'a>(state: &ReplicaState, copies: impl Iterator<Item = &'a Behind>) -> Duration {
     let times = copies.map(|copy| copy.since.elapsed());
-    times.fold(state.own.probes.latest(), Duration::max)
+    let of_stream = state.own.probes.latest().max(state.own.stalled_for());
+    times.fold(of_stream, Duration::max)
 }
 
 #[derive(Debug)]

@@ -48,6 +48,7 @@ mod resources;
 mod sabotage;
 mod scrub;
 mod sources;
+mod stalls;
 mod state;
 mod stream_client;
 mod term_file;

@@ -218,18 +218,22 @@ impl Sources {
     }
 
     /// Returns the next node to try that is not `busy`: the `named` leader, or else the next in the list.
-    pub(crate) fn next(&self, named: Option<Source>, busy: &[Upstream]) -> Option<Source> {
+    pub(crate) fn pick(&self, named: Option<Source>, busy: &[Upstream]) -> Option<Source> {
         let is_free = |source: &Source| !busy.contains(&source.upstream);
-        let mut state = self.state.lock();
-        let next = if let Some(named) = named.filter(is_free) {
-            named
-        } else {
+        named.filter(is_free).or_else(|| {
+            let mut state = self.state.lock();
             let count = state.all.len();
             let mut turns = (state.next..state.next + count).map(|turn| turn % count);
             let at = turns.find(|at| is_free(&state.all[*at]))?;
             state.next = at + 1;
-            state.all[at].clone()
-        };
+            Some(state.all[at].clone())
+        })
+    }
+
+    /// Like [`Self::pick`], and forwards requests to that node from now on.
+    pub(crate) fn next(&self, named: Option<Source>, busy: &[Upstream]) -> Option<Source> {
+        let next = self.pick(named, busy)?;
+        let mut state = self.state.lock();
         // Try a silent or rejected node again, but forward no requests to it. At a silent node they would hang.
         let is_silent = state.silent.as_ref().is_some_and(|silent| silent.is(&next));
         if !is_silent && !state.refused.contains_key(&next.url) {
@@ -276,6 +280,11 @@ impl Sources {
     /// Records that the node which is followed has gone silent.
     pub(crate) fn mark_silent(&self, source: &Source) {
         self.state.lock().silent = Some(source.clone());
+    }
+
+    /// Whether the node that was followed last has gone silent.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.state.lock().silent.is_some()
     }
 }
 

@@ -6,8 +6,8 @@
 //! 3. It decodes each message, checks its term, and puts it into the inbox of its copy. The bytes in all inboxes are bounded. At the
 //!    bound the client stops reading, and TCP holds the source back.
 //! 4. It sends what the copies put into the [`Outbox`].
-//! 5. Any fault ends the connection, but no complete message is lost. While a source is quiet the client tries other nodes, and the
-//!    first that accepts it replaces the source.
+//! 5. Any fault ends the connection, but no complete message is lost. While a source is quiet, or answers no freshness probes, the
+//!    client tries other nodes. The first that accepts it replaces the source.
 //!
 //! A child prefers its [`parents`] to the leader.
 //!
@@ -68,6 +68,9 @@ const HEARTBEATS_MISSED_MAX: u32 = 3;
 /// The task yields after reading this many bytes, so that a long backlog cannot monopolize a Tokio worker.
 const YIELD_BYTES: u64 = 256 << 10;
 
+/// A source that sends this much while a probe waits is making progress: its answer is queued behind data on a slow link.
+const BUSY_BYTES: u64 = 16 << 10;
+
 type Socket = WebSocketStream<Box<dyn Io>>;
 
 pub(crate) struct StreamClient {
@@ -79,7 +82,7 @@ pub(crate) struct StreamClient {
 
 enum ConnectionEnd {
     Lost(ConnectionError),
-    /// The source had gone quiet, and another node has accepted this replica.
+    /// The source had gone quiet or answered no probes, and another node has accepted this replica.
     NewLeader(Box<OpenStream>),
     /// A parent that is preferred over the current source has accepted this replica.
     BetterParent(Box<OpenStream>),
@@ -163,6 +166,9 @@ impl StreamClient {
                 }
                 ConnectionEnd::BetterParent(parent) => *parent,
                 ConnectionEnd::Lost(error) => {
+                    if let ConnectionError::Silent { silence } = &error {
+                        self.stream.note_timeout(*silence);
+                    }
                     let reason = tidemark_protocol::with_causes(&error);
                     tracing::warn!(upstream = url, reason, "cannot replicate");
                     let pause = self.record_failure(&url, &error, &mut backoff);
@@ -233,6 +239,8 @@ impl StreamClient {
         let (sink, stream) = socket.split();
         let (quiet, is_quiet) = watch::channel(false);
         let unanswered = self.wait_for_probe_timeout(read.clone());
+        let probe_timeout = has_probes.then_some(silence.max);
+        let successor = self.find_new_leader(&source, is_quiet, read.clone(), probe_timeout);
         // Dropping either half in the middle is safe: the connection ends with it.
         tokio::select! {
             error = self.read((stream, decoder), &outbox, (silence, read, quiet), backoff) => ConnectionEnd::Lost(error),
@@ -241,7 +249,7 @@ impl StreamClient {
                 Some(database) => ConnectionError::Lacks { database },
                 None => ConnectionError::Protocol(problem),
             }),
-            successor = self.find_new_leader(&source, is_quiet), if !source.is_parent => ConnectionEnd::NewLeader(Box::new(successor)),
+            successor = successor, if !source.is_parent => ConnectionEnd::NewLeader(Box::new(successor)),
             parent = self.find_better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
             error = unanswered, if source.is_parent => ConnectionEnd::Lost(error),
             never = self.ask(&source) => match never {},
@@ -283,22 +291,55 @@ impl StreamClient {
 
     /// Searches for a new leader whenever the current source goes quiet, because an election ends long before the connection times
     /// out. The search skips the current source, as reconnecting to it would restart any transfer in progress.
+    ///
+    /// It also searches once the source has answered no probe for `probe_timeout`. A deposed leader may still send heartbeats, but it
+    /// cannot confirm that it leads.
     async fn find_new_leader(
         &self,
         source: &Source,
         mut quiet: watch::Receiver<bool>,
+        read: ByteCounter,
+        probe_timeout: Option<Duration>,
     ) -> OpenStream {
         let sources = &self.stream.sources;
         loop {
-            if quiet.wait_for(|quiet| *quiet).await.is_err() || !sources.has_several() {
+            let limit = probe_timeout.unwrap_or_default();
+            let is_quiet = tokio::select! {
+                biased;
+                _ = quiet.wait_for(|quiet| *quiet) => true,
+                () = self.probes_unanswered(&read, limit), if probe_timeout.is_some() => false,
+            };
+            if quiet.has_changed().is_err() || !sources.has_several() {
                 // The connection has ended, or there is no other node.
                 return std::future::pending().await;
             }
-            sources.mark_silent(source);
+            if is_quiet {
+                sources.mark_silent(source);
+            } else {
+                tracing::info!(
+                    upstream = source.url,
+                    "the source does not confirm that it leads; asking the other voters"
+                );
+            }
+            let mut answers = self.stream.probes.answers();
             let mut backoff = Backoff::new(BACKOFF_MIN, self.state.config.backoff_max);
             tokio::select! {
                 successor = self.search(Duration::ZERO, Some(source), &mut backoff) => return successor,
-                _ = quiet.wait_for(|quiet| !*quiet) => sources.follow(source),
+                _ = quiet.wait_for(|quiet| *quiet != is_quiet) => {}
+                _ = answers.changed() => {}
+            }
+            sources.follow(source);
+        }
+    }
+
+    /// Resolves when the source has answered no probe for `limit`, and has sent little else in that time.
+    async fn probes_unanswered(&self, read: &ByteCounter, limit: Duration) {
+        let mut answers = self.stream.probes.answers();
+        loop {
+            let before = read.total();
+            let is_late = timeout(limit, answers.changed()).await.is_err();
+            if is_late && read.total() - before < BUSY_BYTES {
+                return;
             }
         }
     }

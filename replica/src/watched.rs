@@ -40,6 +40,8 @@ impl Copies for Replica {
             Some(complete) => complete.elapsed() > STALE_AFTER,
             None => {
                 !copy.stream().is_connected()
+                    || !copy.stream().stalled_for().is_zero()
+                    || copy.stream().probes.forecast().delay > STALE_AFTER
                     || copy.with_status(|it| {
                         matches!(it.condition, Condition::Resyncing | Condition::Damaged(_))
                     })

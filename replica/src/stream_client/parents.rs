@@ -30,8 +30,6 @@ const HEAD_START: Duration = Duration::from_millis(200);
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 /// The timeout for a parent's next reply to a freshness probe.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// A parent that sends this much within `REPLY_TIMEOUT` does not time out: its reply is queued behind data on a slow link.
-const BUSY_BYTES: u64 = 16 << 10;
 
 impl StreamClient {
     /// Searches until a parent or the leader accepts this replica. Begins after `pause`.
@@ -126,17 +124,10 @@ impl StreamClient {
 
     /// Resolves when the parent has answered no probe for too long.
     pub(super) async fn wait_for_probe_timeout(&self, read: ByteCounter) -> ConnectionError {
-        let mut answers = self.stream.probes.answers();
-        loop {
-            let before = read.total();
-            if timeout(REPLY_TIMEOUT, answers.changed()).await.is_err()
-                && read.total() - before < BUSY_BYTES
-            {
-                return ConnectionError::Slow {
-                    doing: "the parent's answer to a probe",
-                    wait: REPLY_TIMEOUT,
-                };
-            }
+        self.probes_unanswered(&read, REPLY_TIMEOUT).await;
+        ConnectionError::Slow {
+            doing: "the parent's answer to a probe",
+            wait: REPLY_TIMEOUT,
         }
     }
 }

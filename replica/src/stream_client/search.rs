@@ -17,7 +17,7 @@ use super::StreamClient;
 use super::error::ConnectionError;
 use super::handshake::{OpenStream, open_stream};
 use crate::config::FAILOVER_TIMEOUT;
-use crate::sources::Source;
+use crate::sources::{Source, Sources};
 
 /// The delay before the next node is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(400);
@@ -33,7 +33,10 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 const NOT_LEADER_WARN_DELAY: Duration = Duration::from_secs(3);
 
 impl StreamClient {
-    /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`.
+    /// Searches until a node accepts this replica. Begins after `pause`, and skips `except`, the current source.
+    ///
+    /// A current source that is not silent may only be slow. Requests then keep going to it, and the refusals of other nodes are
+    /// neither logged nor counted.
     pub(super) async fn search(
         &self,
         mut pause: Duration,
@@ -42,6 +45,12 @@ impl StreamClient {
     ) -> OpenStream {
         let (state, stream) = (&self.state, &self.stream);
         let connector = &*self.environment.connector;
+        let has_source = except.is_some() && !stream.sources.is_silent();
+        let next = if has_source {
+            Sources::pick
+        } else {
+            Sources::next
+        };
         let mut tried = FuturesUnordered::new();
         let mut busy: Vec<_> = except
             .iter()
@@ -54,7 +63,7 @@ impl StreamClient {
             tokio::select! {
                 () = &mut due => {
                     if busy.len() < PARALLEL_ATTEMPTS_MAX
-                        && let Some(source) = stream.sources.next(named.take(), &busy)
+                        && let Some(source) = next(&stream.sources, named.take(), &busy)
                     {
                         busy.push(source.upstream.clone());
                         tried.push(async move {
@@ -71,6 +80,11 @@ impl StreamClient {
                         Err(error) => error,
                     };
                     busy.retain(|upstream| *upstream != source.upstream);
+                    named = error.leader().and_then(|leader| stream.sources.route_to(leader, &source));
+                    named.take_if(|named| except.is_some_and(|except| except.is(named)));
+                    if has_source {
+                        continue;
+                    }
                     pause = self.record_failure(&source.url, &error, backoff);
                     warned.retain(|_, at| at.elapsed() < WARN_EVERY);
                     let failure = (source.url.clone(), with_causes(&error));
@@ -80,8 +94,6 @@ impl StreamClient {
                             Instant::now()
                         });
                     }
-                    named = error.leader().and_then(|leader| stream.sources.route_to(leader, &source));
-                    named.take_if(|named| except.is_some_and(|except| except.is(named)));
                 }
             }
             due.as_mut().reset(Instant::now() + pause);

@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::Health;
+use tidemark_protocol::{Health, NodeId, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
-use crate::world::{DB, SILENCE_SLACK, World, eventually};
+use crate::world::{DB, PATIENCE, SILENCE_SLACK, World, eventually};
 
 /// Starts a mock follower that rejects all requests and names `leader`. Returns its base URL.
 async fn follower(leader: &str) -> String {
@@ -92,4 +93,57 @@ async fn quiet_source_is_not_its_own_successor() {
     .await;
     let took = begun.elapsed();
     assert!(took > SILENCE_SLACK, "given up after {took:?}");
+}
+
+/// A leader that is cut off from its voters may keep sending heartbeats to its replicas.
+#[tokio::test(flavor = "multi_thread")]
+async fn source_that_sends_heartbeats_but_answers_no_probes_is_left_for_its_successor() {
+    let mut world = World::without_replica().await;
+    let mut next = World::without_replica().await;
+    let successor = next.source.url();
+    next.source.state().node = NodeId(2);
+    next.source.state().term = Term(2);
+    next.source.silence();
+    world.upstreams = vec![world.source.url(), follower(&successor).await];
+    world.start().await;
+    world.caught_up(DB).await;
+
+    world.source.pause();
+    next.source.serve().await;
+    next.write("INSERT INTO t(v) VALUES ('new')");
+    eventually("the successor's write arrives", async || {
+        world.read("SELECT count(*) FROM t").await == 1
+    })
+    .await;
+    assert_eq!(world.node().upstream(), Some(successor));
+}
+
+/// A slow leader answers no probes either. The other voters would refuse the requests that it can still run.
+#[tokio::test(flavor = "multi_thread")]
+async fn source_without_a_successor_keeps_the_requests_and_the_replica_stays_ready() {
+    let mut world = World::without_replica().await;
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let leader = world.source.url();
+    let other_url = format!("http://{}", other.local_addr().unwrap());
+    world.upstreams = vec![leader.clone(), other_url];
+    // No probe is ever answered, so none counts as slow.
+    world.source.pause();
+    world.start().await;
+    for _ in 0..3 {
+        drop(timeout(PATIENCE, other.accept()).await.unwrap());
+    }
+    eventually("requests go to the source", async || {
+        world.node().upstream().as_ref() == Some(&leader) && world.node().check_lag().is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_whose_streams_keep_going_silent_is_not_ready_unless_the_cell_is_down() {
+    let mut world = World::new().await;
+    world.source.state().beating = false;
+    eventually("not ready", async || world.node().check_lag().is_err()).await;
+    world.source.silence();
+    eventually("ready", async || world.node().check_lag().is_ok()).await;
+    assert_eq!(world.read("SELECT count(*) FROM t").await, 0);
 }

@@ -50,6 +50,7 @@ pub struct State {
     connections: HashMap<u64, Connection>,
     next_connection: u64,
     key: BookmarkKey,
+    pub node: NodeId,
     pub term: Term,
     /// Whether the source identifies itself in the handshake. Earlier versions do not.
     pub introduces: bool,
@@ -156,6 +157,7 @@ impl Source {
                 connections: HashMap::new(),
                 next_connection: 0,
                 key: BookmarkKey::new([byte; 16]),
+                node: NodeId(1),
                 term: Term(1),
                 introduces: true,
                 parent: None,
@@ -686,7 +688,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
         state.next_connection += 1;
         let number = state.next_connection;
         let welcome = SourceMessage::Welcome {
-            node: NodeId(1),
+            node: state.node,
             term: state.term,
             region: "WEUR".parse().unwrap(),
             heartbeat_ms: u32::try_from(HEARTBEAT.as_millis()).unwrap(),
