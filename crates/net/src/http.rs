@@ -1,5 +1,9 @@
 //! An HTTP/1.1 client with a connection pool, which connects through a [`Connector`].
+//!
+//! Connections to one server tend to die together, as when a NAT restarts. So when a request finds its connection dead, the client
+//! drops its idle connections to that server, and a retry gets a new one.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::io;
@@ -12,14 +16,19 @@ use bytes::{Bytes, BytesMut};
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use hyper::http::uri::Authority;
 use hyper::{Request, Response, Uri};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tidemark_host::budget::Reservation;
 use tidemark_host::{Address, Connector, Io};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tower::Service;
+use tracing::warn;
+
+use crate::monitored_stream::IS_PATIENT;
 
 /// An HTTP response with a streaming body.
 pub type Answer = Response<Incoming>;
@@ -38,14 +47,14 @@ pub struct HttpOptions {
 #[derive(derive_more::Debug)]
 #[debug("HttpClient")]
 pub struct HttpClient<B> {
-    /// The closure hides hyper's client, which each crate that awaits a response would otherwise compile again.
-    request: Arc<dyn Fn(Request<B>) -> ResponseFuture + Send + Sync>,
+    /// The trait hides hyper's client, which each crate that awaits a response would otherwise compile again.
+    pools: Arc<dyn Pools<B>>,
 }
 
 impl<B> Clone for HttpClient<B> {
     fn clone(&self) -> Self {
         Self {
-            request: Arc::clone(&self.request),
+            pools: Arc::clone(&self.pools),
         }
     }
 }
@@ -76,6 +85,11 @@ impl HttpError {
         matches!(self, Self::Connect(_))
     }
 
+    /// Whether the kernel gave up the request's connection, because its packets no longer arrived.
+    pub fn is_dead_connection(&self) -> bool {
+        !self.is_connect() && self.io_kind() == Some(io::ErrorKind::TimedOut)
+    }
+
     /// Returns the kind of the underlying I/O error, if there is one.
     pub fn io_kind(&self) -> Option<io::ErrorKind> {
         std::iter::successors(self.source(), |&cause| cause.source())
@@ -90,29 +104,44 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     pub fn new(connector: Arc<dyn Connector>, options: HttpOptions) -> Self {
+        Self::build(connector, options, false)
+    }
+
+    /// Like [`Self::new`], but its connections survive two minutes without packets. It suits work that takes long to repeat.
+    pub fn patient(connector: Arc<dyn Connector>, options: HttpOptions) -> Self {
+        Self::build(connector, options, true)
+    }
+
+    fn build(connector: Arc<dyn Connector>, options: HttpOptions, is_patient: bool) -> Self {
         let dial = Dialer {
             connector,
+            is_patient,
             connect_wait: options.connect_wait,
         };
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(options.idle_max)
-            .pool_max_idle_per_host(options.idle_count_max)
-            .build(dial);
-        Self {
-            request: Arc::new(move |request| client.request(request)),
-        }
+        let pools = Arc::new(HyperPools::<B> {
+            dial,
+            options,
+            clients: Mutex::default(),
+        });
+        Self { pools }
     }
 
     /// Sends a request, and returns once the response headers arrive. The caller must apply a timeout.
     pub async fn send(&self, request: Request<B>) -> Result<Answer, HttpError> {
-        (self.request)(request).await.map_err(|error| {
-            if error.is_connect() {
-                HttpError::Connect(error)
-            } else {
-                HttpError::Broken(error)
-            }
-        })
+        let authority = request.uri().authority().cloned();
+        let server = authority.as_ref().map_or("", Authority::as_str);
+        let error = match self.pools.request(server, request).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) if error.is_connect() => HttpError::Connect(error),
+            Err(error) => HttpError::Broken(error),
+        };
+        if error.is_dead_connection() && self.pools.discard(server) {
+            warn!(
+                server,
+                "a connection is dead: its packets are not acknowledged"
+            );
+        }
+        Err(error)
     }
 
     /// Sends a request and reads the whole response. Fails after `within`, or if the body exceeds `bytes_max`.
@@ -149,10 +178,62 @@ pub async fn read_whole(mut body: Incoming, max: usize) -> Result<Bytes, HttpErr
     Ok(whole.freeze())
 }
 
+/// A pool of connections for each server, by its host and port.
+trait Pools<B>: Send + Sync {
+    fn request(&self, server: &str, request: Request<B>) -> ResponseFuture;
+
+    /// Stops reusing the present connections to `server`. Returns whether it had a pool.
+    fn discard(&self, server: &str) -> bool;
+}
+
+struct HyperPools<B> {
+    dial: Dialer,
+    options: HttpOptions,
+    clients: Mutex<BTreeMap<String, Pool<B>>>,
+}
+
+struct Pool<B> {
+    client: Client<Dialer, B>,
+    used_at: Instant,
+}
+
+impl<B> Pools<B> for HyperPools<B>
+where
+    B: Body + Send + Unpin + 'static,
+    B::Data: Send,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    fn request(&self, server: &str, request: Request<B>) -> ResponseFuture {
+        let mut clients = self.clients.lock();
+        let used_at = Instant::now();
+        if let Some(pool) = clients.get_mut(server) {
+            pool.used_at = used_at;
+            return pool.client.request(request);
+        }
+        // Only a new server makes the map grow. A request in flight outlives its pool.
+        clients.retain(|_, pool| pool.used_at.elapsed() <= self.options.idle_max);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(self.options.idle_max)
+            .pool_max_idle_per_host(self.options.idle_count_max)
+            .build(self.dial.clone());
+        clients
+            .entry(server.to_owned())
+            .or_insert(Pool { client, used_at })
+            .client
+            .request(request)
+    }
+
+    fn discard(&self, server: &str) -> bool {
+        self.clients.lock().remove(server).is_some()
+    }
+}
+
 /// Makes the client's connections.
 #[derive(Clone, Debug)]
 struct Dialer {
     connector: Arc<dyn Connector>,
+    is_patient: bool,
     connect_wait: Duration,
 }
 
@@ -167,7 +248,7 @@ impl Service<Uri> for Dialer {
 
     fn call(&mut self, url: Uri) -> Self::Future {
         let (connector, connect_wait) = (Arc::clone(&self.connector), self.connect_wait);
-        Box::pin(async move {
+        Box::pin(IS_PATIENT.scope(self.is_patient, async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;
             let _handle = connector.reserve_handle()?;
@@ -176,7 +257,7 @@ impl Service<Uri> for Dialer {
                 io: TokioIo::new(io),
                 _handle,
             })
-        })
+        }))
     }
 }
 

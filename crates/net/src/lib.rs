@@ -11,6 +11,7 @@ mod crc;
 mod file_watch;
 mod http;
 mod listen;
+mod monitored_stream;
 mod node_certificates;
 mod peer;
 mod secret;

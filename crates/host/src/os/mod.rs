@@ -1,7 +1,8 @@
 //! Linux-specific functions, with a fallback for macOS and other Unix systems.
 //!
-//! Three more Linux-specific parts are elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, and the program's
-//! allocator. `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
+//! Other Linux-specific parts are elsewhere: the engine's `write_back` and `paged_view`, which need `unsafe`, the program's
+//! allocator, and a TCP option of nodes and of the client.
+//! `.ci/macos` compiles this module by itself, so it may use only `std` and `rustix`.
 //!
 //! On macOS, `fsync` leaves data in the drive's cache. [`std::fs::File::sync_all`] and `sync_data` flush that too, so sync files only
 //! through them.

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http_body_util::Full;
 use tidemark_host::Connecting;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::io::{
+    AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, WriteHalf, duplex, join, split,
+};
 
 use super::*;
 
@@ -106,4 +108,92 @@ async fn failures_say_how_far_the_request_came() {
     let strange = server("hello\r\n\r\n");
     let error = ask(&strange, "here").await.expect_err("no HTTP");
     assert!(matches!(error, HttpError::Broken(_)), "{error:?}");
+}
+
+/// A NAT before a server. It forgets all connections whenever `restarts` grows.
+struct Nat {
+    server: Arc<Server>,
+    restarts: Arc<AtomicUsize>,
+}
+
+impl Connector for Nat {
+    fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
+        Box::pin(async move {
+            let (reader, writer) = split(self.server.connect(to).await?);
+            let writer = NatWriter {
+                writer,
+                restarts_before: self.restarts.load(Ordering::Relaxed),
+                restarts: Arc::clone(&self.restarts),
+            };
+            Ok(Box::new(join(reader, writer)) as Box<dyn Io>)
+        })
+    }
+}
+
+struct NatWriter {
+    writer: WriteHalf<Box<dyn Io>>,
+    restarts_before: usize,
+    restarts: Arc<AtomicUsize>,
+}
+
+impl AsyncWrite for NatWriter {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.restarts.load(Ordering::Relaxed) > self.restarts_before {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        Pin::new(&mut self.writer).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_after_a_dead_connection_gets_a_new_one() {
+    let server = server("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nyes");
+    let restarts = Arc::new(AtomicUsize::new(0));
+    let nat = Nat {
+        server: Arc::clone(&server),
+        restarts: Arc::clone(&restarts),
+    };
+    let options = HttpOptions {
+        idle_count_max: 2,
+        ..OPTIONS
+    };
+    let client = HttpClient::new(Arc::new(nat), options);
+    let ask = || {
+        let request = Request::post("http://here/").body(Full::new(Bytes::from_static(b"?")));
+        client.exchange(request.expect("a request"), WITHIN, 4)
+    };
+    tokio::try_join!(ask(), ask()).expect("two answers");
+    tokio::time::sleep(WITHIN).await;
+    assert_eq!(server.connections.load(Ordering::Relaxed), 2);
+
+    restarts.fetch_add(1, Ordering::Relaxed);
+    let error = ask().await.expect_err("a dead connection");
+    assert!(error.is_dead_connection(), "{error:?}");
+    ask().await.expect("an answer on a new connection");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_of_an_unused_server_is_evicted() {
+    let server = server("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nyes");
+    let client = HttpClient::new(server, OPTIONS);
+    for url in ["http://old/", "http://recent/", "http://new/"] {
+        let request = Request::post(url).body(Full::new(Bytes::from_static(b"?")));
+        let answer = client.exchange(request.expect("a request"), WITHIN, 4);
+        answer.await.expect("an answer");
+        tokio::time::sleep(OPTIONS.idle_max * 2 / 3).await;
+    }
+    assert!(!client.pools.discard("old"));
+    assert!(client.pools.discard("recent"));
 }

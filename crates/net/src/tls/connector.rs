@@ -2,21 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::pki_types::ServerName;
-use socket2::{SockRef, TcpKeepalive};
 use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_host::{Address, Connecting, Connector, Io};
 use tokio::net::TcpStream;
 
 use super::{Certificate, Trust, refusal};
-
-/// TCP keepalive. A forwarded restore may wait hours for its response. Probes keep firewalls from dropping the connection, and detect
-/// a dead one.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(30))
-    .with_interval(Duration::from_secs(10));
+use crate::monitored_stream::MonitoredStream;
 
 /// TCP, with TLS over it for `https` and `wss`.
 #[derive(Clone, derive_more::Debug)]
@@ -65,7 +58,7 @@ impl Connector for TlsConnector {
         Box::pin(async move {
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
             stream.set_nodelay(true)?;
-            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+            let stream = MonitoredStream::new(stream)?;
             if !to.tls {
                 return Ok(Box::new(stream) as Box<dyn Io>);
             }
