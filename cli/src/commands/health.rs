@@ -1,6 +1,7 @@
 //! `tidemark health` checks a node once, for the health checks of containers.
 //!
-//! The container image has no shell and no curl. The exit code is 0 if the node is healthy, and 1 if not.
+//! The container image has no shell and no curl. The exit code is 0 if the node is healthy, and 1 if not. Broken links between
+//! the members of its cell are reported in both cases.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tidemark_client::NodeError;
 use tidemark_server::config::LISTEN_DEFAULT;
 
 use crate::access::TrustArgs;
+use crate::terminal::note;
 
 /// How many bytes of an error response are shown.
 const SHOWN_BYTES_MAX: usize = 300;
@@ -69,17 +71,24 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         .connect_wait(args.deadline)
         .build_for_node(args.deadline)?;
     let checked = if args.alive {
-        node.health().await
+        node.health().await.map(|()| None)
     } else {
-        node.ready().await
+        node.ready_with_broken_links().await
     };
     let url = args.url();
     if let Err(NodeError::Rejected(answer)) = &checked {
         let text = answer.text();
         let text = &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)];
-        bail!("{url} answers {}: {text}", answer.status_line());
+        let links = answer
+            .broken_links()
+            .map(|links| format!("; {links}"))
+            .unwrap_or_default();
+        bail!("{url} answers {}: {text}{links}", answer.status_line());
     }
-    checked.with_context(|| format!("ask {url}"))
+    if let Some(links) = checked.with_context(|| format!("ask {url}"))? {
+        note!("warning: {links}");
+    }
+    Ok(())
 }
 
 /// Returns the address at which this machine reaches a listener on `address`.
@@ -99,6 +108,7 @@ mod tests {
     use axum::Router;
     use axum::http::StatusCode;
     use axum::routing::get;
+    use tidemark_protocol::headers::BROKEN_LINKS;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -133,7 +143,10 @@ mod tests {
     async fn node_that_lives_and_cannot_serve_is_alive_and_not_ready() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let refuse = || async { (StatusCode::SERVICE_UNAVAILABLE, "no leader") };
+        let refuse = || async {
+            let links = [(BROKEN_LINKS, "node 2 does not reach node 1")];
+            (StatusCode::SERVICE_UNAVAILABLE, links, "no leader")
+        };
         let router = Router::new()
             .route("/health", get(|| async { "ok" }))
             .route("/ready", get(refuse));
@@ -141,7 +154,7 @@ mod tests {
         run(args(address, true)).await.unwrap();
         let error = run(args(address, false)).await.unwrap_err().to_string();
         assert!(
-            error.ends_with("503 Service Unavailable: no leader"),
+            error.ends_with("503 Service Unavailable: no leader; node 2 does not reach node 1"),
             "{error}"
         );
         serving.abort();

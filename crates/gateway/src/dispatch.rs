@@ -25,6 +25,7 @@ use crate::gateway::Gateway;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
 use crate::http::sockets::Sockets;
+use crate::running::RunningRequests;
 use crate::usage::UsageCounter;
 
 /// A set of routes with its own state, such as D1's REST API.
@@ -90,6 +91,10 @@ impl Dispatch {
 
     pub(crate) fn sockets(&self) -> &Sockets {
         &self.gateway.sockets
+    }
+
+    pub(crate) fn running(&self) -> &RunningRequests {
+        &self.gateway.running
     }
 
     pub(crate) fn compressor(&self) -> &Compressor {

@@ -38,6 +38,7 @@ use crate::http::options::RequestOptions;
 use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
+use crate::running::RunningRequests;
 use crate::statistics::Statistics;
 use crate::templates::on_first_use;
 use crate::transfer::TransferResources;
@@ -76,6 +77,7 @@ pub struct Gateway {
     pub health: Arc<dyn Health>,
     pub admission: Admission,
     pub sockets: Sockets,
+    pub(crate) running: RunningRequests,
     pub(crate) compressor: Compressor,
     pub forwarder: Forwarder,
     pub directory: Arc<Directory>,
@@ -125,6 +127,7 @@ impl Gateway {
             health: node.clone(),
             admission: Admission::new(limits, &environment),
             sockets,
+            running: RunningRequests::new(&config.urls),
             compressor: Compressor::new(
                 Arc::clone(&environment.threads),
                 budget.answer_encoders.clone(),
@@ -136,6 +139,7 @@ impl Gateway {
                 &directory,
                 &environment,
                 metrics.forwarded.clone(),
+                metrics.forwards_abandoned.clone(),
             ),
             directory,
             node: identity.node,

@@ -45,6 +45,7 @@ mod monitoring;
 mod openapi;
 pub mod placement;
 pub mod routing;
+mod running;
 mod serve;
 pub mod sql_request;
 pub mod statistics;

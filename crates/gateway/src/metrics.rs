@@ -104,6 +104,7 @@ pub struct Metrics {
     durations: [Durations; Route::ALL.len()],
     in_flight: Gauge,
     pub forwarded: Counter,
+    pub(crate) forwards_abandoned: Counter,
     pub relays: Gauge,
     pub sources_lost: Counter,
 }
@@ -125,6 +126,13 @@ impl Metrics {
         registry.register("tidemark_http_requests_in_flight", help, in_flight.clone());
         let help = "Requests passed on to another node";
         registry.register("tidemark_http_forwarded", help, forwarded.clone());
+        let forwards_abandoned = Counter::default();
+        let help = "Tries of forwarded requests that were given up on a dead connection or at a former leader";
+        registry.register(
+            "tidemark_http_forwards_abandoned",
+            help,
+            forwards_abandoned.clone(),
+        );
         let (relays, sources_lost) = (Gauge::default(), Counter::default());
         let help = "Streams and sockets that this node relays from a leader";
         registry.register("tidemark_http_relays", help, relays.clone());
@@ -138,6 +146,7 @@ impl Metrics {
             durations,
             in_flight,
             forwarded,
+            forwards_abandoned,
         }
     }
 

@@ -7,7 +7,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text;
 use serde::Deserialize;
-use tidemark_protocol::Failure;
+use tidemark_protocol::headers::BROKEN_LINKS;
+use tidemark_protocol::{Failure, RequestId};
 
 use crate::gateway::Shared;
 use crate::http::envelope;
@@ -16,9 +17,25 @@ use crate::metrics::exposition;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Answers as long as the process lives.
-pub(crate) async fn health() -> &'static str {
-    "ok"
+/// Names a request whose answer is late.
+#[derive(Deserialize)]
+pub(crate) struct HealthQuery {
+    request: RequestId,
+    /// The base URL to which the client sent the request.
+    url: String,
+}
+
+/// Answers as long as the process lives. If the query names a request, the answer says whether this node works on it.
+pub(crate) async fn health(
+    gateway: Shared,
+    query: Result<Query<HealthQuery>, QueryRejection>,
+) -> (StatusCode, &'static str) {
+    let query = query.ok();
+    match query.and_then(|Query(it)| gateway.running.contains(&it.url, it.request)) {
+        Some(true) => (StatusCode::ACCEPTED, "running"),
+        Some(false) => (StatusCode::ACCEPTED, "absent"),
+        None => (StatusCode::OK, "ok"),
+    }
 }
 
 /// What a node must have done to count as ready.
@@ -43,7 +60,7 @@ pub(crate) async fn ready(
         }
         gateway.health.check_lag()
     });
-    match ready {
+    let mut response = match ready {
         // The answer names the node, so that a client can check that it is the expected one before it sends a token.
         Ok(()) => {
             let mut response = gateway.with_served_by("ready".into_response());
@@ -59,7 +76,15 @@ pub(crate) async fn ready(
             *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
             gateway.with_served_by(response)
         }
+    };
+    let links = gateway.health.broken_links().into_iter();
+    let links = links.map(|(from, to)| format!("node {:x} does not reach node {:x}", from.0, to.0));
+    let links = Vec::from_iter(links).join(", ");
+    if !links.is_empty() {
+        let value = HeaderValue::try_from(links).expect("plain words");
+        response.headers_mut().insert(BROKEN_LINKS, value);
     }
+    response
 }
 
 #[derive(Deserialize)]

@@ -262,6 +262,7 @@ impl Service {
                 }
                 let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
                 let has_chunks = request.version() >= Version::HTTP_11;
+                let _running = self.dispatch.running().track(request.headers());
                 let mut response = self.dispatch.answer(request).await?;
                 // A compressed stream has no length, so without chunked encoding the client could not detect truncation.
                 if let Some(accepted) = &accepted

@@ -9,6 +9,7 @@
 //!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
 //! 5. If the other node no longer leads, or no leader is expected, the wait ends when that node stops responding to health probes. A
 //!    node that shuts down gracefully takes no new connections, but answers the requests that it has.
+//! 6. The wait also ends a few seconds after another leader is known, because a link may pass the probes and not the answer.
 //!
 //! What a broken connection means depends on whether the request was already being sent (`withdrawable_body`). A request that may
 //! have run is sent once more, under the same id (`in_doubt`).
@@ -46,7 +47,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     ClusterId, Failure, FailureKind, Health, Node, NodeId, Region, RequestId, headers,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
 use tracing::{Instrument, Span, warn};
@@ -84,6 +85,8 @@ const BODY_READ_TIMEOUT: Duration = DEADLINE_MAX.saturating_add(DEADLINE_GRACE);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a former leader has to answer a health probe: a connection and a round trip around the world.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a former leader has to answer its requests once its successor is known.
+const REPLACED_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The longest answer to a probe.
 const PROBE_BYTES_MAX: usize = 64 << 10;
 /// How long a client should wait when no node leads. An election takes about a second.
@@ -177,6 +180,8 @@ impl Forwarded {
 #[allow(missing_debug_implementations)] // A node has no `Debug`.
 pub struct Forwarder {
     client: HttpClient<Body>,
+    /// Carries open-ended requests and uploads. It reuses no connection, because it would be slow to notice a dead one.
+    patient_client: HttpClient<Body>,
     pub(crate) node: Arc<dyn Node>,
     id: NodeId,
     region: Region,
@@ -184,6 +189,8 @@ pub struct Forwarder {
     random: Arc<dyn Random>,
     /// Counts the requests that were sent.
     forwarded: Counter,
+    /// Counts the tries that were given up on a dead connection or at a former leader.
+    abandoned: Counter,
     unreachable: UnreachableNodes,
 }
 
@@ -195,20 +202,27 @@ impl Forwarder {
         directory: &Arc<Directory>,
         environment: &Environment,
         forwarded: Counter,
+        abandoned: Counter,
     ) -> Self {
         let options = HttpOptions {
             connect_wait: CONNECT_WAIT_MAX,
             idle_max: IDLE_MAX,
             idle_count_max: IDLE_CONNECTIONS_MAX,
         };
+        let unpooled = HttpOptions {
+            idle_count_max: 0,
+            ..options
+        };
         Self {
             client: HttpClient::new(Arc::clone(&environment.connector), options),
+            patient_client: HttpClient::patient(Arc::clone(&environment.connector), unpooled),
             node,
             id,
             region: region.clone(),
             directory: Arc::clone(directory),
             random: Arc::clone(&environment.random),
             forwarded,
+            abandoned,
             unreachable: UnreachableNodes::default(),
         }
     }
@@ -269,9 +283,13 @@ impl Forwarder {
         let (body, handle) = withdrawable(body.clone());
         let request = build_request(upstream, head, headers, Body::new(body))?;
         self.forwarded.inc();
+        let client = match options.is_open_ended {
+            true => &self.patient_client,
+            false => &self.client,
+        };
         let sent = timeout(
             remaining.saturating_add(DEADLINE_GRACE),
-            self.client.send(request),
+            client.send(request),
         );
         // The logs of both nodes have the id, whether the client or this node chose it.
         let request = id.map(display);
@@ -279,7 +297,8 @@ impl Forwarder {
             biased;
             // An answer that has arrived takes precedence.
             sent = sent.instrument(span.clone()) => sent,
-            () = self.wait_until_lost(route, upstream) => {
+            is_silent = self.wait_until_lost(route, upstream) => {
+                self.abandoned.inc();
                 return if handle.withdraw() || effect == Effect::Reads {
                     self.unreachable.note(upstream, &"it led and is not heard of any more");
                     let failure = unavailable(format!("{upstream} cannot be reached"));
@@ -287,7 +306,7 @@ impl Forwarder {
                 } else {
                     warn!(%upstream, request, "a node that led is not heard of any more");
                     let failure = unknown(format!("{upstream} no longer leads and did not answer"));
-                    let (outcome, silent) = (Err(failure), Some(upstream.to_owned()));
+                    let (outcome, silent) = (Err(failure), is_silent.then(|| upstream.to_owned()));
                     Err(ForwardError::InDoubt(InDoubt { outcome, silent }))
                 };
             }
@@ -321,6 +340,9 @@ impl Forwarder {
                 }
             },
             Ok(Err(error)) => {
+                if error.is_dead_connection() {
+                    self.abandoned.inc();
+                }
                 let unsent = error.is_connect() || handle.withdraw();
                 if unsent || effect == Effect::Reads {
                     self.unreachable.note(upstream, &error);
@@ -341,8 +363,10 @@ impl Forwarder {
         }
     }
 
-    /// Resolves once `upstream` is unresponsive, and either it no longer leads or no election is expected to succeed.
-    async fn wait_until_lost(&self, route: DatabaseRoute<'_>, upstream: &str) {
+    /// Resolves once `upstream` is unresponsive, and either it no longer leads or no election is expected to succeed. Also
+    /// resolves once it has had a successor for [`REPLACED_WAIT_MAX`], unless it is shutting down. Returns whether it is unresponsive.
+    async fn wait_until_lost(&self, route: DatabaseRoute<'_>, upstream: &str) -> bool {
+        let mut replaced_at: Option<Instant> = None;
         loop {
             if let Some(cell) = route.remote_cell() {
                 sleep(PROBE_INTERVAL).await;
@@ -350,14 +374,23 @@ impl Forwarder {
             } else {
                 sleep(LEADER_CHECK_INTERVAL).await;
             }
+            replaced_at = route
+                .has_other_leader(upstream)
+                .then(|| replaced_at.unwrap_or_else(Instant::now));
             let leads = route.upstream().as_deref() == Some(upstream);
             if leads && !route.election_wait().is_zero() {
                 continue;
             }
             match self.probe(upstream, HEALTH).await {
-                Some(Err(error)) if is_unresponsive(&error) => return,
+                Some(Err(error)) if is_unresponsive(&error) => return true,
+                Some(Ok(_)) if replaced_at.is_some_and(|at| at.elapsed() >= REPLACED_WAIT_MAX) => {
+                    if route.is_replaced(upstream).await {
+                        return false;
+                    }
+                    replaced_at = None;
+                }
                 // `upstream` is no URL, so nothing can answer there.
-                None => return,
+                None => return true,
                 Some(_) => {}
             }
         }

@@ -177,6 +177,26 @@ impl<'r> DatabaseRoute<'r> {
         }
     }
 
+    /// Whether a node other than `former` seems to lead the route's cell. It may be this node.
+    fn has_other_leader(self, former: &str) -> bool {
+        match (self.remote_cell(), self.upstream()) {
+            (Some(cell), _) if self.directory().is_leaderless(cell) => false,
+            (_, Some(leader)) => leader != former,
+            (Some(_), None) => false,
+            (None, None) => !self.node().is_replica() && self.node().ready().is_ok(),
+        }
+    }
+
+    /// Confirms [`Self::has_other_leader`]. Only a voter knows its cell's leader. Other nodes ask `former`, because their upstream
+    /// may be a guess, or another URL of the same node.
+    async fn is_replaced(self, former: &str) -> bool {
+        if self.remote_cell().is_none() && !self.node().is_replica() {
+            return true;
+        }
+        let cell = self.cell.unwrap_or_else(|| self.directory().own());
+        Box::pin(self.directory().denies_leading(cell, former)).await
+    }
+
     /// Returns how much longer to wait for the route's cell to elect a leader.
     fn election_wait(self) -> Duration {
         match self.remote_cell() {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tidemark_net::PeerRequest;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, headers};
 use tokio::time::{Instant, sleep};
@@ -119,10 +120,23 @@ impl Directory {
         None
     }
 
+    /// Whether the node at `url` answers that it does not lead the cell. Silence and a missing route prove nothing.
+    pub async fn denies_leading(&self, cell: CellId, url: &str) -> bool {
+        let request = self.leadership_request(cell, url);
+        let sent = request.exchange(PROBE_TIMEOUT, ANSWER_BYTES_MAX);
+        sent.await
+            .is_ok_and(|answer| answer.status().is_server_error())
+    }
+
+    /// Builds a request that succeeds only at the cell's leader.
+    fn leadership_request(&self, cell: CellId, url: &str) -> PeerRequest {
+        let path = format!("{NAMES_PATH}/{}?local=true", DatabaseId::CATALOGUE);
+        self.client.get(url, &path).header(headers::CELL, cell.0)
+    }
+
     /// Returns whether a voter leads, and otherwise the leader that it names.
     async fn ask_voter(&self, cell: CellId, url: &str) -> (bool, Option<String>) {
-        let path = format!("{NAMES_PATH}/{}?local=true", DatabaseId::CATALOGUE);
-        let request = self.client.get(url, &path).header(headers::CELL, cell.0);
+        let request = self.leadership_request(cell, url);
         let sent = request.exchange(PROBE_TIMEOUT, ANSWER_BYTES_MAX);
         sent.await.map_or((false, None), |answer| {
             (

@@ -617,6 +617,23 @@ async fn what_may_have_been_done_is_asked_for_again_under_its_name() {
     }
 }
 
+/// A link that drops only large packets passes the health probes.
+#[tokio::test]
+async fn write_that_hangs_at_a_replaced_leader_goes_to_its_successor_under_its_id() {
+    let (replaced, successor) = (Server::leading().await, Server::leading().await);
+    replaced.node.script([Reply::Hang]);
+    let follower = follower_of(&replaced.base).await;
+    let asking = tokio::spawn(follower.query(INSERT).send());
+    until(|| !replaced.node.executed().is_empty()).await;
+    follower.node.follow(Some(successor.base.clone()));
+    asking.await.unwrap().result();
+    let [first] = replaced.node.executed().try_into().unwrap();
+    let [second] = successor.node.executed().try_into().unwrap();
+    assert_eq!(first.call.request.unwrap(), second.call.request.unwrap());
+    let metrics = follower.get("/metrics").await;
+    assert!(metrics.text().contains("forwards_abandoned_total 1"));
+}
+
 /// A write that may have committed must not be reported as failed.
 #[tokio::test]
 async fn only_a_success_settles_what_may_have_been_done() {

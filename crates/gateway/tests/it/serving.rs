@@ -1,5 +1,6 @@
 //! Connections: kept, bounded, drained.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_gateway::ServeConfig;
@@ -8,6 +9,7 @@ use tidemark_test_gateway::double::{Double, Reply};
 use tidemark_test_gateway::server::{WAIT_MAX, in_time, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::Server;
@@ -182,4 +184,24 @@ async fn pipelined_requests_are_answered_in_order() {
         statuses[0].contains("HTTP/1.1 200") && all.contains("HTTP/1.1 404"),
         "{all}"
     );
+}
+
+/// A client gives up its connection on `absent`, so a node must not say that of a request that runs here or may run elsewhere.
+#[tokio::test]
+async fn health_says_whether_a_request_to_the_nodes_own_url_runs() {
+    let server = Server::leading_with(|config| config.urls = vec!["http://own/".to_owned()]).await;
+    let id = "11111111-2222-4333-8444-555555555555";
+    let ask = |url: &str| server.get(&format!("/health?request={id}&url={url}"));
+    let gate = Arc::new(Semaphore::new(0));
+    server
+        .node
+        .script([Reply::Held(Arc::clone(&gate), "[]".into())]);
+    let query = server.query(r#"{"sql":"select 1"}"#);
+    let asking = tokio::spawn(query.header("tidemark-request-id", id).send());
+    until(|| !server.node.executed().is_empty()).await;
+    assert_eq!(ask("http://own").await.text(), "running");
+    gate.add_permits(1);
+    asking.await.unwrap().result();
+    assert_eq!(ask("http://own").await.text(), "absent");
+    assert_eq!(ask("http://balancer").await.text(), "ok");
 }

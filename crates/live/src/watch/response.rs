@@ -34,6 +34,8 @@ const WRITE_BYTES: usize = 64 << 10;
 pub(super) enum Framing {
     Events,
     Lines,
+    /// JSON lines, and empty lines by which the client detects a dead connection.
+    LinesWithKeepalive,
     /// JSON lines with a CRC each, for a node that relays them.
     LinesWithCrc,
 }
@@ -43,6 +45,7 @@ impl Framing {
     pub(super) fn accepted(head: &HeaderMap) -> Option<Self> {
         header::list(head, ACCEPT).find_map(|it| match it.split(';').next()?.trim() {
             EVENTS => Some(Self::Events),
+            LINES if it.ends_with("keepalive=true") => Some(Self::LinesWithKeepalive),
             LINES => Some(Self::Lines),
             _ => None,
         })
@@ -62,7 +65,7 @@ impl Framing {
         match self {
             Self::Events => out.push(b'\n'),
             Self::LinesWithCrc => append_crc(out, start),
-            Self::Lines => {}
+            Self::Lines | Self::LinesWithKeepalive => {}
         }
         out.push(b'\n');
     }
@@ -125,8 +128,14 @@ pub(super) fn stream_response(
     unwraps: bool,
 ) -> Response {
     let mut messages = Some(messages);
-    let mut keepalive = (framing == Framing::LinesWithCrc)
-        .then(|| interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL));
+    let first_keepalive = match framing {
+        Framing::LinesWithCrc => Some(KEEPALIVE_INTERVAL),
+        // The first empty line shows the client that this node sends them.
+        Framing::LinesWithKeepalive => Some(Duration::ZERO),
+        Framing::Events | Framing::Lines => None,
+    };
+    let mut keepalive =
+        first_keepalive.map(|wait| interval_at(Instant::now() + wait, KEEPALIVE_INTERVAL));
     let write = if unwraps {
         Framing::write_unwrapped
     } else {

@@ -64,7 +64,7 @@ impl Forwarder {
         let request = build_request(&upstream, head, headers, Body::new(body))?;
         self.forwarded.inc();
         tokio::select! {
-            sent = self.client.send(request).instrument(span.clone()) => match sent {
+            sent = self.patient_client.send(request).instrument(span.clone()) => match sent {
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
                     decode_answer(answer).map_err(|damaged| {

@@ -256,7 +256,8 @@ impl Connection {
         Ok(messages)
     }
 
-    /// Answers a message that cannot be parsed. If it has an id, the other watches continue.
+    /// Answers a message that cannot be parsed. If it has an id, the other watches continue. The JavaScript client relies on
+    /// this answer for its pings.
     fn refuse(&mut self, text: &str, error: &serde_json::Error) -> Result<Message, Failure> {
         #[derive(Deserialize)]
         struct Head {
