@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::in_doubt::InDoubt;
 use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
+use crate::pools::Pools;
 #[cfg(feature = "tls")]
 use crate::tls;
 
@@ -33,8 +34,6 @@ pub const ANSWER_BYTES_MAX_DEFAULT: usize = 128 << 20;
 pub const LOOK_EVERY_DEFAULT: Duration = Duration::from_secs(10);
 /// The minimum discovery interval. A shorter one would overload the nodes.
 const DISCOVERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The idle timeout of pooled connections, shorter than a server's or load balancer's is likely to be.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Which kind of client is built.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -255,7 +254,6 @@ impl ClientBuilder {
         let http = || {
             let http = reqwest::Client::builder()
                 .connect_timeout(self.connect_wait)
-                .pool_idle_timeout(POOL_IDLE_TIMEOUT)
                 .tcp_nodelay(true)
                 // With HTTP/2, retries and health checks would reuse a stalled connection.
                 .http1_only()
@@ -269,7 +267,7 @@ impl ClientBuilder {
             }
         };
         #[cfg(feature = "tls")]
-        let http = {
+        let pools = {
             let need = if nodes.iter().any(|url| url.starts_with("https:")) {
                 tls::SystemRoots::Required
             } else if self.nearest || route == Route::ToNode {
@@ -277,17 +275,20 @@ impl ClientBuilder {
             } else {
                 tls::SystemRoots::None
             };
-            tls::build(http, self.root_certificates.as_deref(), need)?
+            let roots = self.root_certificates.as_deref();
+            Pools::new(|configure| tls::build(|| configure(http()), roots, need))?
         };
         #[cfg(not(feature = "tls"))]
-        let http = http().build().map_err(|error| {
-            Error::config(format!(
-                "set up HTTP: {}",
-                tidemark_protocol::with_causes(&error)
-            ))
+        let pools = Pools::new(|configure| {
+            configure(http()).build().map_err(|error| {
+                Error::config(format!(
+                    "set up HTTP: {}",
+                    tidemark_protocol::with_causes(&error)
+                ))
+            })
         })?;
         Ok(Client::new(Settings {
-            http,
+            pools,
             nodes: if self.nearest {
                 Nodes::nearest(nodes, self.look_every)
             } else {

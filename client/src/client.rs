@@ -11,6 +11,7 @@ use uuid::Builder;
 use crate::error::Error;
 use crate::in_doubt::{Attempts, InDoubt};
 use crate::nodes::Nodes;
+use crate::pools::Pools;
 
 /// A client of one cluster. Cheap to clone; clones share connections.
 ///
@@ -37,7 +38,7 @@ pub struct Client {
 
 /// The settings validated by a [`crate::ClientBuilder`].
 pub(crate) struct Settings {
-    pub(crate) http: reqwest::Client,
+    pub(crate) pools: Pools,
     pub(crate) nodes: Nodes,
     pub(crate) authorization: Option<HeaderValue>,
     pub(crate) account: String,
@@ -87,7 +88,12 @@ impl Client {
     }
 
     pub(crate) fn http(&self) -> &reqwest::Client {
-        &self.settings.http
+        &self.settings.pools.monitored
+    }
+
+    /// Returns the HTTP client for large bodies, for files, and for the retry after a lost answer.
+    pub(crate) fn fresh_http(&self) -> &reqwest::Client {
+        &self.settings.pools.fresh
     }
 
     pub(crate) fn authorization(&self) -> Option<&HeaderValue> {

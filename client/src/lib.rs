@@ -121,6 +121,7 @@ mod moves;
 mod node_client;
 mod node_selection;
 mod nodes;
+mod pools;
 mod query;
 mod reconnect;
 mod request_body;

@@ -13,7 +13,7 @@ use tidemark_protocol::cell::{
 };
 use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap, KnownReplica, REPLICAS_PATH};
 use tidemark_protocol::erasure::{Erasure, REMAINS_PATH, Remains};
-use tidemark_protocol::headers::LEADER;
+use tidemark_protocol::headers::{BROKEN_LINKS, LEADER};
 use tidemark_protocol::load::{LOAD_PATH, LoadOrder, LoadReport};
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::usage::{USAGE_PATH, UsageOfDay};
@@ -118,6 +118,13 @@ impl NodeClient {
     /// Succeeds if the node can serve requests.
     pub async fn ready(&self) -> Result<(), NodeError> {
         send(self.request(Method::GET, "/ready")).await.map(drop)
+    }
+
+    /// Like [`Self::ready`], and returns the node's description of the broken links in its cell, if there are any.
+    pub async fn ready_with_broken_links(&self) -> Result<Option<String>, NodeError> {
+        let answer = send(self.request(Method::GET, "/ready")).await?;
+        let links = answer.headers().get(BROKEN_LINKS);
+        Ok(links.and_then(|it| it.to_str().ok()).map(str::to_owned))
     }
 
     /// Returns the cells and nodes of the cluster.
@@ -289,6 +296,11 @@ impl Rejection {
     /// Returns why the cell refused a change of its members or its leader.
     pub fn cell_refusal(&self) -> Option<CellRefusal> {
         serde_json::from_str(&self.text).ok()
+    }
+
+    /// Returns the description of the broken links in the cell, if a node that is not ready names any.
+    pub fn broken_links(&self) -> Option<&str> {
+        self.headers.get(BROKEN_LINKS)?.to_str().ok()
     }
 
     /// Returns the base URL of the leader, if the node names one.

@@ -198,7 +198,7 @@ impl NodeClient {
             left: bytes,
             progress: Box::new(progress),
         });
-        send(self.client.http().put(self.resolve(link)).body(body))
+        send(self.client.fresh_http().put(self.resolve(link)).body(body))
             .await
             .map(drop)
     }
@@ -212,7 +212,7 @@ impl NodeClient {
         into: &Path,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<(), NodeError> {
-        let mut response = send(self.client.http().get(self.resolve(link))).await?;
+        let mut response = send(self.client.fresh_http().get(self.resolve(link))).await?;
         let (mut received, total) = (0, response.content_length());
         let mut file = tokio::fs::File::create(into)
             .await

@@ -36,6 +36,7 @@ use crate::error::Error;
 use crate::in_doubt::Attempts;
 use crate::node_selection::NodeUrl;
 use crate::nodes::Fault;
+use crate::pools::SMALL_BODY_BYTES_MAX;
 use crate::request_body::RequestBody;
 use crate::session_state::SessionState;
 
@@ -199,6 +200,12 @@ impl Client {
             .build();
         let (mut attempts, mut hops, mut untrusted) = (0, 0, 0);
         let mut doubt = None;
+        let mut http = match &call.body {
+            Some(body) if body.len() > SMALL_BODY_BYTES_MAX => self.fresh_http(),
+            // A call that takes hours should survive a short outage.
+            _ if call.is_open_ended() => self.fresh_http(),
+            Some(_) | None => self.http(),
+        };
         // The longest `Retry-After` in this pass over the nodes.
         let mut retry_after_max = Duration::ZERO;
 
@@ -210,10 +217,17 @@ impl Client {
                 Effect::None => None,
                 Effect::Possible => tries.begin()?,
             };
-            let failed = match self.attempt(call, until, attempts, retry, tries).await {
+            let failed = match self
+                .attempt(http, call, until, attempts, retry, tries)
+                .await
+            {
                 Ok(reply) => return Ok(reply),
                 Err(failed) => failed,
             };
+            if failed.delivery == Delivery::Sent {
+                // Other idle connections may have died with this one.
+                http = self.fresh_http();
+            }
             if !failed.error.may_have_happened() {
                 tries.note_no_effect();
             }
@@ -269,6 +283,7 @@ impl Client {
 
     async fn attempt(
         &self,
+        http: &reqwest::Client,
         call: &Call,
         until: Instant,
         attempts: u32,
@@ -305,7 +320,7 @@ impl Client {
         };
 
         let exchange = async {
-            let request = self.request(call, body.clone(), &node, left, retry);
+            let request = self.request(http, call, body.clone(), &node, left, retry);
             let response = match request.send().await {
                 Ok(response) => response,
                 Err(error) if error.is_builder() => {
@@ -386,6 +401,7 @@ impl Client {
 
     fn request(
         &self,
+        http: &reqwest::Client,
         call: &Call,
         body: Option<RequestBody>,
         node: &NodeUrl,
@@ -396,8 +412,7 @@ impl Client {
             .saturating_sub((left / 10).min(DEADLINE_MARGIN_MAX))
             .min(DEADLINE_MAX);
         let deadline_ms = for_node.as_millis().max(1);
-        let mut request = self
-            .http()
+        let mut request = http
             .request(call.method.clone(), format!("{node}{}", call.path))
             .headers(call.headers.clone())
             .header(ACCEPT_ENCODING, HeaderValue::from_static(ENCODING))

@@ -21,6 +21,11 @@ import {
 import { ANSWER_MAX, bounded, type Fetch } from "./transport.js";
 import { markLong, untagged } from "./values.js";
 
+/** Asks the node for an empty line at once, and then every 4 seconds. Nodes before 0.4.0 ignore the parameter. */
+const ACCEPT = "application/x-ndjson; keepalive=true";
+/** After this long without a byte, a connection that has had an empty line counts as dead. */
+const KEEPALIVE_TIMEOUT_MS = 9000;
+
 export interface ChangesOptions {
   /** A cursor, a bookmark, a time, `"snapshot"` for all rows first, or `"now"`, which is the default. */
   since?: string | Date | undefined;
@@ -109,14 +114,15 @@ async function* messages(
 ): AsyncGenerator<Message> {
   const connection = new AbortController();
   const stop = () => connection.abort();
+  let silenceMax = SILENCE_MAX_MS;
   const inTime = <T>(work: Promise<T>) => {
-    const limit = setTimeout(() => connection.abort(new Error(`silent for ${SILENCE_MAX_MS} ms`)), SILENCE_MAX_MS);
+    const limit = setTimeout(() => connection.abort(new Error(`silent for ${silenceMax} ms`)), silenceMax);
     return work.finally(() => clearTimeout(limit));
   };
   signal?.addEventListener("abort", stop);
   let reason = "the stream was cut";
   try {
-    const init = { headers: { ...headers, accept: "application/x-ndjson" }, signal: connection.signal };
+    const init = { headers: { ...headers, accept: ACCEPT }, signal: connection.signal };
     const response = await inTime(fetch(node + path, { ...init, redirect: "manual" }));
     if (!response.ok || !response.body) {
       const { status } = response;
@@ -124,7 +130,10 @@ async function* messages(
       return yield { type: "error", status, kind, message: reason, wait };
     }
     const reader = response.body.getReader();
-    for await (const line of lines(() => inTime(reader.read()))) yield parse(line);
+    for await (const line of lines(() => inTime(reader.read()))) {
+      if (line === "") silenceMax = KEEPALIVE_TIMEOUT_MS;
+      else yield parse(line);
+    }
   } catch (error) {
     reason = thrown(error, true).reason;
   } finally {
@@ -143,7 +152,7 @@ async function* lines(read: () => Promise<{ value?: Uint8Array | undefined }>): 
     line += rest;
     if (line.length > ANSWER_MAX) throw new Error(`an event exceeds the client's limit of ${ANSWER_MAX} bytes`);
     for (const start of next) {
-      if (line !== "") yield line;
+      yield line;
       line = start;
     }
   }

@@ -28,6 +28,11 @@ import type { Dial, Socket } from "./websocket.js";
 
 /** A message above 128 KiB would end the socket. This leaves room for a bookmark and an ETag. */
 const WATCH_BYTES_MAX = (128 << 10) - 256;
+/** JavaScript cannot send a WebSocket ping. Nodes of all releases answer this with an error for the id 0, which no watch has. */
+const PING = '{"type":"ping","id":0}';
+/** The silence before a ping, and the time for any message to follow it. */
+const PING_AFTER_MS = 3000;
+const PING_TIMEOUT_MS = 5000;
 
 export interface LiveSettings {
   nodes: Nodes;
@@ -75,6 +80,10 @@ export class LiveSocket {
   #reaching = "";
   /** Ends a silent connection, or begins the next one. It is unset only while nothing is watched. */
   #timer: Timer | undefined;
+  /** Sends a ping, or ends the connection that did not answer it. */
+  #pingTimer: Timer | undefined;
+  /** No message before this time is followed by a ping. */
+  #pingsResumeAt = 0;
 
   constructor(settings: LiveSettings) {
     this.#settings = settings;
@@ -184,6 +193,7 @@ export class LiveSocket {
     const ended = (reason: string) => this.#reconnect("offline", `${this.#node} ${reason}`);
     const received = (text: string) => {
       this.#expect(SILENCE_MAX_MS);
+      this.#schedulePing();
       try {
         this.#receive(decode(text, form) as Message);
       } catch (error) {
@@ -199,6 +209,20 @@ export class LiveSocket {
   #expect(within: number): void {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#reconnect("offline", `${this.#node} was silent for ${within} ms`), within);
+  }
+
+  #schedulePing(): void {
+    clearTimeout(this.#pingTimer);
+    if (performance.now() < this.#pingsResumeAt) return;
+    const giveUp = () => {
+      // A large message on a slow link looks like silence too, so the next connection gets more time for it.
+      this.#pingsResumeAt = performance.now() + SILENCE_MAX_MS;
+      this.#reconnect("offline", `${this.#node} was silent for ${PING_AFTER_MS + PING_TIMEOUT_MS} ms`);
+    };
+    this.#pingTimer = setTimeout(() => {
+      this.#pingTimer = setTimeout(giveUp, PING_TIMEOUT_MS);
+      this.#send(PING);
+    }, PING_AFTER_MS);
   }
 
   #receive(message: Message): void {
@@ -280,6 +304,7 @@ export class LiveSocket {
 
   #disconnect(): void {
     clearTimeout(this.#timer);
+    clearTimeout(this.#pingTimer);
     this.#connection?.abort();
     this.#timer = this.#connection = this.#socket = undefined;
     this.#reaching = "";

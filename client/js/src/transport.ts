@@ -17,6 +17,7 @@ import { Age } from "./age.js";
 import type { Bookmark } from "./bookmark.js";
 import { TidemarkError } from "./error.js";
 import { failure, isOfOneNode, isRetryable, lost, type Miss, thrown } from "./failure.js";
+import { monitor, type Pending } from "./liveness.js";
 import type { Nodes } from "./nodes.js";
 
 /** A try with less time than this would sooner end in doubt than in an answer, so it is not made. */
@@ -26,9 +27,6 @@ const WAIT_MIN_MS = 20;
 const WAIT_MAX_MS = 1000;
 /** The node is told a tenth less than what is left, so that its verdict still arrives, but never less by more. */
 const ANSWER_TRIP_MAX_MS = 500;
-/** Silence of a node before it is asked for a sign of life, if there are others, and the time for that to come. */
-const SILENCE_MS = 500;
-const LIFE_WAIT_MS = 1000;
 /** The longest that a node works on a request that names no deadline. */
 const LONG_WORK_MAX_MS = 24 * 3600 * 1000;
 /** Characters of the longest answer to take: above the server's own bound, so that this only stops a stranger. */
@@ -76,6 +74,8 @@ export interface Tries {
 export class Transport {
   readonly #nodes: Nodes;
   readonly #fetch: Fetch;
+  /** Whether a node has answered, so that `fetch` may hold a connection that dies while it is idle. */
+  #hasConnected = false;
 
   constructor(nodes: Nodes, fetch: Fetch) {
     this.#nodes = nodes;
@@ -85,6 +85,8 @@ export class Transport {
   /** Makes the call, within its deadline, and reads the answer. All retries of a request share `tries`. */
   async call<T>(call: Call, read: (reply: Reply) => T, request = randomUuid(), tries: Tries = {}): Promise<T> {
     const until = performance.now() + call.deadline;
+    // Open-ended work outlasts the time in which it could be retried.
+    const absence = { isBelieved: !call.isOpenEnded };
     let untrusted = 0;
     let hops = 0;
     let wait = WAIT_MIN_MS;
@@ -110,7 +112,7 @@ export class Transport {
         throw error(tries.doubt);
       }
       const [node, age] = [this.#nodes.preferred, new Age()];
-      const answer = await this.#attempt(call, node, request, until, tries.age);
+      const answer = await this.#attempt(call, node, request, until, absence, tries.age);
       if (typeof answer === "string") {
         // The `retry` of an earlier error may still be called.
         if (call.method !== "GET") tries.age ??= age;
@@ -146,13 +148,24 @@ export class Transport {
   }
 
   /** The text of a successful answer, or why there is none. */
-  async #attempt(call: Call, node: string, request: string, until: number, age?: Age): Promise<string | Miss> {
+  async #attempt(
+    call: Call,
+    node: string,
+    request: string,
+    until: number,
+    absence: Pending["absence"],
+    age?: Age,
+  ): Promise<string | Miss> {
     const left = call.isOpenEnded ? LONG_WORK_MAX_MS : until - performance.now();
     const forNode = Math.max(1, Math.floor(left - Math.min(left / 10, ANSWER_TRIP_MAX_MS)));
     const aborter = new AbortController();
     const ended = new AbortController();
     const timeLimit = setTimeout(() => aborter.abort(new Error(`no answer within ${Math.round(left)} ms`)), left);
-    this.#watch(node, ended.signal, () => aborter.abort(new Error(`${node} gives no sign of life`)));
+    const bodyLength = call.body?.length ?? 0;
+    const pending = { node, request, bodyLength, absence, hasOtherNodes: this.#nodes.count > 1, hasHead: false };
+    if (pending.hasOtherNodes || this.#hasConnected) {
+      monitor(this.#fetch, pending, ended.signal, (reason) => aborter.abort(new Error(reason)));
+    }
     let hasRun = false;
     try {
       const response = await this.#fetch(node + call.path, {
@@ -170,6 +183,8 @@ export class Transport {
         redirect: "manual",
         signal: aborter.signal,
       });
+      pending.hasHead = true;
+      this.#hasConnected ||= response.headers.has("tidemark-served-by");
       const bookmark = response.headers.get("x-cf-d1-session-commit-token");
       if (response.ok && bookmark !== null) call.session?.observe(bookmark);
       age?.noteClock(response.headers);
@@ -185,35 +200,6 @@ export class Transport {
       clearTimeout(timeLimit);
       ended.abort();
     }
-  }
-
-  /**
-   * Reports a node that is silent to a question for a sign of life as well, if there are others to turn to.
-   *
-   * A machine that lost its power or its network says nothing when it goes: a request on an open connection would hang
-   * until its deadline.
-   */
-  #watch(node: string, ended: AbortSignal, gone: () => void): void {
-    if (this.#nodes.count < 2) return;
-    const look = async () => {
-      const silence = new AbortController();
-      const stop = () => silence.abort();
-      ended.addEventListener("abort", stop);
-      const limit = setTimeout(stop, LIFE_WAIT_MS);
-      try {
-        // Any answer is one, and it needs no token. So is a refusal: what was begun goes on.
-        const answer = await this.#fetch(`${node}/health`, { signal: silence.signal });
-        await answer.body?.cancel();
-      } catch {
-        if (silence.signal.aborted && !ended.aborted) gone();
-      } finally {
-        clearTimeout(limit);
-        ended.removeEventListener("abort", stop);
-      }
-      if (!ended.aborted) next = setTimeout(look, SILENCE_MS);
-    };
-    let next = setTimeout(look, SILENCE_MS);
-    ended.addEventListener("abort", () => clearTimeout(next));
   }
 }
 

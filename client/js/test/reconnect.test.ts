@@ -157,6 +157,27 @@ test("a node that is stale or silent does not count as live", async (context) =>
   assert.equal(one.status, "offline");
 });
 
+test("a socket that answers no ping is replaced, and the next has time for a large message", async (context) => {
+  const { db, accept, watch } = scripted(context);
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  const pass = (seconds: number) => {
+    for (let passed = 0; passed < seconds; passed += 1) context.mock.timers.tick(1000);
+  };
+  const one = watch(db.prepare("1"));
+  const socket = await accept();
+  socket.say(state(1, whole(1, "a")));
+  pass(7);
+  assert.deepEqual(socket.sent.slice(2), [{ type: "ping", id: 0 }]);
+  socket.say(error(400, 0));
+  pass(7);
+  assert.deepEqual(one.told, ["live", "a"]);
+  pass(2);
+  assert.ok(socket.isClosed);
+  (await accept()).say(state(2, whole(1, "b")));
+  pass(30);
+  assert.deepEqual(one.told, ["live", "a", "offline", "live", "b"]);
+});
+
 test("a watch gets an old answer if all nodes are stale", async (context) => {
   const { db, accept, watch } = scripted(context);
   const one = watch(db.prepare("1"));

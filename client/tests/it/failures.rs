@@ -484,3 +484,32 @@ fn https_needs_the_feature_and_nothing_else() {
         assert!(text.contains("feature 'tls'"), "{text}");
     }
 }
+
+/// A NAT that has forgotten a connection drops its packets, while the node answers on new connections.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn write_on_a_dead_connection_is_sent_again_on_a_new_one() {
+    use socket2::{SockFilter, SockRef};
+    use tokio::net::{TcpListener, TcpStream};
+
+    let server = MockServer::start([fine()]).await;
+    let address = server.url().replace("http://", "");
+    let nat = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", nat.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (dead, _) = nat.accept().await.unwrap();
+        // The BPF instruction `ret #0` drops each packet.
+        let drop_all = [SockFilter::new(6, 0, 0, 0)];
+        SockRef::from(&dead).attach_filter(&drop_all).unwrap();
+        let (mut near, _) = nat.accept().await.unwrap();
+        let mut far = TcpStream::connect(address).await.unwrap();
+        tokio::io::copy_bidirectional(&mut near, &mut far).await
+    });
+    let client = quick(Client::builder(url)).deadline(LONGEST_DEADLINE);
+    let database = client.build().unwrap().database("d");
+    before_the_deadline(database.prepare("INSERT").first::<i64>())
+        .await
+        .unwrap();
+    let [retry] = server.requests().try_into().unwrap();
+    assert!(retry.header("tidemark-retry").is_some());
+}
