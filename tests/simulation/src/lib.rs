@@ -5,7 +5,8 @@
 //! decides the faults and the clients. Only one thing runs at a time, so a seed replays.
 //!
 //! 1. [`run`] draws a [`Layout`] and a [`Tuning`], and starts each node on a host with its own clock.
-//! 2. Clients send requests and record the answers, while faults come and go.
+//! 2. Clients send requests and record the answers, while faults come and go. Faults that break links halfway first come
+//!    alone, and the nodes must serve while they last (`clients::half_broken`).
 //! 3. A monitor checks invariants on the status of each node (`monitor`).
 //! 4. All faults are undone, and the cluster must make progress within a minute.
 //! 5. All nodes must agree, and `tidemark-checker` checks the history.
@@ -23,6 +24,8 @@ mod node;
 mod run;
 mod world;
 
+pub use clients::Victim;
 pub use faults::DiskFault;
 pub use layout::{Layout, Tuning};
 pub use run::{Options, Outcome, run};
+pub use world::links::LinkFault;

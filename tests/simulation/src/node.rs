@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_host::data_directory::ARCHIVE;
-use tidemark_host::{Disk, DiskPath, Environment};
+use tidemark_host::{Connector, Disk, DiskPath, Environment};
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -25,6 +25,8 @@ use crate::machines::Power;
 use crate::monitor::Monitor;
 use crate::world::disk::{Health, lock};
 use crate::world::folders::Folders;
+use crate::world::kernel::Kernel;
+use crate::world::links::Links;
 use crate::world::net::{PORT, SimConnector, SimListener};
 use crate::world::scheduler::{Scheduler, SimThreads};
 use crate::world::time::{SeededRandom, SkewedClock, Time};
@@ -50,6 +52,8 @@ pub(crate) struct Site {
     pub(crate) key: Option<DataKey>,
     pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
+    /// The links between nodes, if they may break halfway in this run.
+    pub(crate) links: Option<Arc<Links>>,
     pub(crate) health: Arc<Mutex<Health>>,
     pub(crate) ahead_ms: Arc<AtomicI64>,
     /// Longest wait of a job for a thread.
@@ -233,6 +237,14 @@ impl Site {
         let random = SeededRandom(Mutex::new(self.draw()));
         let flushes = (self.role == Role::Primary).then(|| self.draw());
         let disk = lock(&self.folders).begin(&self.health, flushes)?;
+        let connector: Arc<dyn Connector> = match &self.links {
+            Some(links) => Arc::new(Kernel {
+                host: self.name.clone(),
+                links: Arc::clone(links),
+                connector: self.connector.clone(),
+            }),
+            None => Arc::new(self.connector.clone()),
+        };
         Ok(Environment {
             budget: self.budget(),
             threads: Arc::new(threads),
@@ -241,7 +253,7 @@ impl Site {
                 ahead_ms: Arc::clone(&self.ahead_ms),
             }),
             random: Arc::new(random),
-            connector: Arc::new(self.connector.clone()),
+            connector,
             disk: Arc::clone(self.data_on(disk).disk()),
         })
     }

@@ -14,7 +14,7 @@ use tidemark_protocol::{Incarnation, NodeId, Region};
 use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
-use crate::clients::{Phase, Workload};
+use crate::clients::{Phase, Victim, Workload};
 use crate::faults::{DiskFault, Faults};
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
@@ -22,6 +22,7 @@ use crate::monitor::Monitor;
 use crate::node::Site;
 use crate::world::disk::{Health, lock};
 use crate::world::folders::Folders;
+use crate::world::links::{LinkFault, Links};
 use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
 use crate::world::time::Time;
@@ -60,6 +61,10 @@ pub struct Options {
     pub forgetful: u32,
     /// Whether leaders are killed or hang, one after another, instead of all other faults.
     pub failovers: bool,
+    /// Whether links also break halfway: first alone, while the nodes must serve, and then beside the other faults.
+    pub half_broken: bool,
+    /// One fault, during which the nodes must serve, instead of all other faults and clients.
+    pub link_fault: Option<(LinkFault, Victim)>,
 }
 
 /// The result of a run.
@@ -97,10 +102,16 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         set.unwrap_or_else(|error| panic!("{point}: {error}"));
     }
     let mut random = fastrand::Rng::with_seed(seed);
-    let layout = match options.cells {
+    let mut layout = match options.cells {
         true => Layout::drawn_with_cells(&mut random),
         false => Layout::drawn(&mut random),
     };
+    let breaks_links = options.half_broken || options.link_fault.is_some();
+    let links = breaks_links.then(Arc::<Links>::default);
+    if breaks_links {
+        // A majority must remain without the victim.
+        layout.voters = layout.voters.max(3);
+    }
     let tuning = Tuning::drawn(seed, &mut random);
     let drawn = Duration::from_millis(random.u64(WORK_MS));
     let work = options.work.unwrap_or(drawn);
@@ -111,7 +122,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let scheduler = Arc::new(Scheduler::default());
     let replaced = options.cells.then(|| seed % layout.cells);
     let mut sites = sites(
-        (layout, replaced),
+        (layout, replaced, links.as_ref()),
         tuning,
         (root.path(), options.keys),
         &mut random,
@@ -163,6 +174,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         rest: tuning.rest,
         forgetful: options.forgetful,
         failovers: options.failovers,
+        links,
+        link_fault: options.link_fault,
         changes: options.changes,
         seed,
         monitor: Arc::clone(&monitor),
@@ -196,13 +209,15 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     runner.faults.set_latencies(&runner.sim);
     runner.drive(work);
     let Runner { sim, faults, .. } = runner;
+    let mut faults = faults.counts();
+    faults.extend(table.links.iter().flat_map(|links| links.counts()));
     let simulated_ms = millis(sim.elapsed());
     let summary = table.summary.lock().unwrap_or_else(PoisonError::into_inner);
     let outcome = Outcome {
         seed,
         simulated_ms,
         nodes: [layout.cells * layout.voters, layout.replicas],
-        faults: faults.counts(),
+        faults,
         moves: monitor.moves(),
         terms: monitor.terms(),
         clients: summary
@@ -269,7 +284,7 @@ impl Runner<'_> {
 
 /// Makes all sites. The last one is the spare machine of the cell that is `replaced`, if there is one.
 fn sites(
-    (layout, replaced): (Layout, Option<u64>),
+    (layout, replaced, links): (Layout, Option<u64>, Option<&Arc<Links>>),
     tuning: Tuning,
     (root, has_keys): (&Path, bool),
     random: &mut fastrand::Rng,
@@ -307,6 +322,7 @@ fn sites(
             incarnation: Incarnation(random.u128(..)),
             power: watch::Sender::new(Power::On),
             connector: SimConnector::default(),
+            links: links.cloned(),
             health: Arc::new(Mutex::new(health)),
             ahead_ms: Arc::new(AtomicI64::new(0)),
             pause_max: tuning.pause_max,

@@ -54,6 +54,14 @@ fn streams_live_queries_and_cached_reads_agree_with_sql_at_every_bookmark() {
     }
 }
 
+#[test]
+fn a_seed_with_half_broken_links_keeps_its_promises_and_replays() {
+    let once = || sim(&["--half-broken", "--once", "--seed", "1", "--work", "20"]);
+    let (succeeded, text) = once();
+    assert!(succeeded, "{text}");
+    assert_eq!(once().1, text);
+}
+
 const DISK_FAULTS: &str = "--disk-faults=power,full,broken";
 
 #[test]

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use clap::{Parser, ValueEnum};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tidemark_simulation::{DiskFault, Options, Outcome, run};
+use tidemark_simulation::{DiskFault, LinkFault, Options, Outcome, Victim, run};
 use tracing_subscriber::EnvFilter;
 
 /// Lines of a run's log that are shown when it fails.
@@ -43,6 +43,9 @@ struct Args {
     /// Have each node encrypt its files
     #[arg(long)]
     keys: bool,
+    /// Also break links halfway, and demand that the nodes serve meanwhile
+    #[arg(long)]
+    half_broken: bool,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -61,6 +64,12 @@ struct Args {
     /// Instead of all other faults: leaders are killed or hang, and a replica's client must soon write again
     #[arg(long, requires = "once")]
     failovers: bool,
+    /// Instead of all other faults and clients: the links of one voter break, and the nodes must serve meanwhile
+    #[arg(long, value_name = "FAULT", requires = "once", requires = "victim")]
+    link_fault: Option<LinkFault>,
+    /// The voter whose links break
+    #[arg(long, requires = "link_fault")]
+    victim: Option<Victim>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -93,6 +102,8 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
         failovers: args.failovers,
+        half_broken: args.half_broken,
+        link_fault: args.link_fault.zip(args.victim),
     };
     let simulated = mad_turmoil::time::SimClocksGuard::init();
     // Use a fresh thread, for determinism: the main thread's random state depends on the environment.
@@ -130,6 +141,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(args.cells.then_some("--cells"));
         command.args(args.changes.then_some("--changes"));
         command.args(args.keys.then_some("--keys"));
+        command.args(args.half_broken.then_some("--half-broken"));
         command.arg("--disk-faults").args(&disk_faults);
         for point in &args.broken {
             command.args(["--break", point]);

@@ -98,6 +98,20 @@ impl Api {
         Self::classify(head, &body)
     }
 
+    /// Asks `/ready`, as a load balancer does.
+    pub(super) async fn ready(&self, host: &str) -> Result<(), ApiError> {
+        let ask = ApiRequest {
+            method: Method::GET,
+            ..ApiRequest::post("/ready".to_owned(), Value::Null)
+        };
+        let answer = self.0.exchange(ask.to(host), DEADLINE, ANSWER_BYTES_MAX);
+        let (head, body) = answer.await.map_err(|_| ApiError::Silence)?.into_parts();
+        if head.status == StatusCode::OK {
+            return Ok(());
+        }
+        Self::classify(head, &body).map(drop)
+    }
+
     /// Opens a stream of server-sent events.
     pub(super) async fn open(&self, host: &str, ask: ApiRequest) -> Result<Messages, ApiError> {
         let answer = self

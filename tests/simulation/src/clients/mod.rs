@@ -6,8 +6,10 @@
 mod api;
 mod failovers;
 mod forgetful;
+mod half_broken;
 mod late_retries;
 mod operator;
+mod probe;
 mod recovery;
 mod watchers;
 mod worker;
@@ -22,12 +24,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::api::{Api, ApiRequest};
+use self::half_broken::Plan;
+pub use self::half_broken::Victim;
 use self::late_retries::Work;
 use self::watchers::{WATCHED, Watchers};
 use self::worker::Worker;
 use crate::layout::Layout;
 use crate::machines::Machines;
 use crate::monitor::{Monitor, agree};
+use crate::world::links::{LinkFault, Links};
 
 /// The database whose reads and writes are recorded and checked.
 const DATABASE: &str = "history";
@@ -55,7 +60,7 @@ const SHOWN_MAX: usize = 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub(crate) enum Phase {
-    /// The cluster is starting.
+    /// The cluster is starting, or the clients inject faults of their own. The main loop injects none yet.
     Beginning,
     /// Clients work; faults may happen.
     Working,
@@ -74,6 +79,10 @@ pub(crate) struct Workload {
     pub(crate) forgetful: u32,
     /// Whether the only faults are those of leaders, and the only check is how long writes wait.
     pub(crate) failovers: bool,
+    /// The links between nodes, if they may break halfway in this run.
+    pub(crate) links: Option<Arc<Links>>,
+    /// The only fault of a scripted run.
+    pub(crate) link_fault: Option<(LinkFault, Victim)>,
     /// Whether there are [`Watchers`].
     pub(crate) changes: bool,
     pub(crate) seed: u64,
@@ -112,6 +121,10 @@ impl Workload {
     async fn run_phases(self: Arc<Self>) -> Result<(), String> {
         let mut random = fastrand::Rng::with_seed(self.seed ^ 0x636c_6965_6e74_7300);
         let api = Api::new();
+        if let (Some(links), Some((kind, victim))) = (&self.links, self.link_fault) {
+            let plans = [Plan::scripted(kind, victim)];
+            return self.demand_progress(links, &plans, &api, &mut random).await;
+        }
         self.make_the_table(DATABASE, &api, &mut random).await?;
         if self.forgetful > 0 {
             return self.check_write_delays(&api, &mut random).await;
@@ -152,7 +165,15 @@ impl Workload {
         for work in [Work::LateRetries, Work::TimeTravel] {
             clients.spawn(Arc::clone(&self).work_alone(work, api.clone(), random.fork()));
         }
+        if let Some(links) = &self.links {
+            let plans = Plan::drawn_alone(&mut random);
+            self.demand_progress(links, &plans, &api, &mut random)
+                .await?;
+        }
         self.enter(Phase::Working);
+        if let Some(links) = self.links.clone() {
+            clients.spawn(Arc::clone(&self).keep_breaking_links(links, random.fork()));
+        }
         while self.phase() == Phase::Working {
             if let Some(ended) = clients.try_join_next() {
                 return Err(format!("a client ended early: {ended:?}"));

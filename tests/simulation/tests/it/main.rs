@@ -1,5 +1,6 @@
-//! A short simulation. The test `simulation` has the longer ones.
+//! Short simulations. The test `simulation` has the longer ones.
 
+mod half_broken;
 mod program;
 
 #[test]
