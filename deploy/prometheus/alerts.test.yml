@@ -16,6 +16,30 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: '{instance="a"}', value: 1}, {labels: '{instance="b"}', value: 1}]
 
+  - name: a leader that resigned, and a link that is broken for longer than a restart takes
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_log_resignations_total{instance="a"}', values: 0 0 1x3}
+      - {series: 'tidemark_log_resignations_total{instance="b"}', values: 1x5}
+      - {series: 'tidemark_primary_broken_links{instance="a"}', values: 0x4 1}
+      - {series: 'tidemark_primary_broken_links{instance="b"}', values: 0 1x4}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="TidemarkLeaderResigned", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkLinkBroken", instance="b"}', value: 1}
+
+  - name: a node that keeps giving up forwarded requests, and one that did so in one election
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_http_forwards_abandoned_total{instance="a"}', values: 0+1x20}
+      - {series: 'tidemark_http_forwards_abandoned_total{instance="b"}', values: 0x12 50x8}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TidemarkForwardsAbandoned", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+
   - name: a voter whose pod is gone, and one that came back at another address
     interval: 1m
     input_series:
@@ -48,6 +72,16 @@ tests:
           - {labels: '{alertname="TidemarkNoLeader", cell="0"}', value: 1}
           - {labels: '{alertname="TidemarkSettingsOld", cell="0"}', value: 1}
           - {labels: '{alertname="TidemarkSettingsOld", cell="1"}', value: 1}
+
+  - name: a follower that stays stalled, and one that advances again
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_primary_stalled_seconds{instance="a"}', values: 0+60x5}
+      - {series: 'tidemark_primary_stalled_seconds{instance="b"}', values: 0 30 0 0 0 30}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TidemarkVoterStalled", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
 
   - name: a copy that has stopped, one that stopped for a moment, and one that only grows
     interval: 1m

@@ -58,6 +58,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value }} new terms within 15 minutes"
 
+      - alert: TidemarkLeaderResigned
+        expr: increase(tidemark_log_resignations_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} resigned as the leader, because it had no working link with a majority"
+
+      - alert: TidemarkLinkBroken
+        expr: tidemark_primary_broken_links > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach {{ $value }} members of its cell"
+
       - alert: TidemarkVoterBehind
         expr: |
           max by (cluster, cell) (tidemark_log_committed_index)
@@ -66,6 +79,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} lacks {{ $value }} entries of the log"
+
+      - alert: TidemarkVoterStalled
+        expr: tidemark_primary_stalled_seconds >= 10
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is behind its cell, and has been stalled for {{ $value | humanizeDuration }}"
 
       # `increase` misses damage that a new voter finds before its first scrape.
       - alert: TidemarkDatabaseDamaged
@@ -131,6 +151,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.region }} found a copy that was not what it should be, and repaired it"
+
+      - alert: TidemarkForwardsAbandoned
+        expr: increase(tidemark_http_forwards_abandoned_total[10m]) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} keeps losing requests that it forwards to a leader"
 
       - alert: TidemarkScrubFailed
         expr: sum by (instance, region) (increase(tidemark_replica_audit_violations_total[1h])) > 0
