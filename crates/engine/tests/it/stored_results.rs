@@ -232,6 +232,7 @@ fn a_new_full_text_index_in_an_old_database_agrees_with_its_generated_column() {
             OLD_DAY,
         ),
         ("CREATE INDEX i ON t(date(x))", OLD_DAY),
+        ("CREATE INDEX i ON t(abs(x))", RIGHT_DAY),
     ] {
         let mut node = upgraded(&format!("{VISITS}; {old}"));
         node.commit(
@@ -241,6 +242,9 @@ fn a_new_full_text_index_in_an_old_database_agrees_with_its_generated_column() {
              INSERT INTO f(f, rank) VALUES ('integrity-check', 1)",
         );
         expect_day(&mut node, day);
+        let mut copy = Node::new();
+        import(&mut copy, &export(&node));
+        expect_day(&mut copy, day);
     }
 }
 
