@@ -248,6 +248,23 @@ fn a_new_full_text_index_in_an_old_database_agrees_with_its_generated_column() {
     }
 }
 
+#[test]
+fn dropping_an_old_index_does_not_change_the_text_of_a_new_full_text_index() {
+    let mut node = upgraded(&format!("{VISITS}; CREATE INDEX i ON t(date(x))"));
+    node.commit(
+        "CREATE VIEW days AS SELECT rowid AS id, date(x) AS day FROM t;
+         CREATE VIRTUAL TABLE f USING fts5(day, content=days, content_rowid=id);
+         INSERT INTO f(f) VALUES ('rebuild'); DROP INDEX i",
+    );
+    let mut copy = Node::new();
+    import(&mut copy, &export(&node));
+    for mut node in [node, copy] {
+        assert_eq!(node.read("SELECT day FROM f('2025')").1.text(), OLD_DAY);
+        node.commit("DROP TABLE f; CREATE INDEX i ON t(date(x))");
+        expect_day(&mut node, RIGHT_DAY);
+    }
+}
+
 /// The fault comes from converting 2^64 to an integer, whose result depends on the processor.
 #[cfg(target_arch = "x86_64")]
 #[test]
