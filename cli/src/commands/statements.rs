@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
 use tidemark_migrations::folder::read_text;
 
-use self::compile::compile;
+use self::compile::{MisspeltColumns, compile};
 pub(super) use self::guards::FlawedGuard;
 use super::migrations::{LocalSchema, ProjectArgs};
 use crate::output::counted;
@@ -55,9 +55,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     } = args.command;
     let (definitions, mut schema) = (read(&file)?, project.local_schema(database.as_deref())?);
     let (mut compiled, mut mistakes) = (Vec::new(), 0);
+    let mut misspelt = MisspeltColumns::new();
     for definition in &definitions {
         let place = |line| format!("{}, line {line}: {}", file.display(), definition.name);
-        match compile(&mut schema, definition) {
+        match compile(&mut schema, definition, &mut misspelt) {
             Ok(it) => {
                 it.unknown_columns
                     .iter()
@@ -71,7 +72,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
-    let guards = FlawedGuard::find(&definitions, Some(&mut schema));
+    let guards = FlawedGuard::find(&definitions, Some(&schema), &misspelt);
     for guard in &guards {
         let level = if guard.is_error() { "" } else { "warning: " };
         note!("{level}{}, line {}: {guard}", file.display(), guard.line);
@@ -117,7 +118,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 /// Returns the SQL of a migration that installs a file's named statements. `before` is the schema of the earlier migrations.
 pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow::Result<String> {
     let definitions = read(file)?;
-    FlawedGuard::find(&definitions, before.as_mut())
+    let mut misspelt = MisspeltColumns::new();
+    if let Some(schema) = &mut before {
+        for definition in &definitions {
+            // A failure is no mistake yet, because the new migration may also change the schema.
+            _ = compile(schema, definition, &mut misspelt);
+        }
+    }
+    FlawedGuard::find(&definitions, before.as_ref(), &misspelt)
         .iter()
         .for_each(FlawedGuard::warn);
     if let Some(Ok(released)) = before.map(|mut it| read_installed(&mut it)) {
@@ -142,14 +150,15 @@ pub(super) fn check_migrations(
     };
     let mut check = || {
         let definitions = read_installed(&mut schema)?;
+        let mut misspelt = MisspeltColumns::new();
         for definition in &definitions {
-            let compiled = compile(&mut schema, definition)
+            let compiled = compile(&mut schema, definition, &mut misspelt)
                 .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
             for (_, text) in compiled.unknown_columns {
                 note!("warning: the named statement {} {text}", definition.name);
             }
         }
-        anyhow::Ok(FlawedGuard::find(&definitions, Some(&mut schema)))
+        anyhow::Ok(FlawedGuard::find(&definitions, Some(&schema), &misspelt))
     };
     check().map_err(|error| {
         anyhow!(

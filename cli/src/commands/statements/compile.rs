@@ -1,5 +1,7 @@
 //! Compiles a named statement with SQLite, to find its errors, its result columns and its full table scans.
 
+use std::collections::BTreeMap;
+
 use tidemark_apps::{Definition, ValueType};
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
@@ -10,6 +12,9 @@ use crate::commands::query::is_used_as_column;
 
 /// A line of the file, and what is wrong there.
 type Diagnostic = (usize, String);
+
+/// For the SQL of a guard, a double-quoted word that it uses as a column although it names none.
+pub(super) type MisspeltColumns = BTreeMap<String, String>;
 
 pub(super) struct Compiled {
     /// The columns of the last statement.
@@ -32,15 +37,23 @@ struct Described {
     double_quoted_strings: Vec<String>,
 }
 
+/// Compiles each step of a named statement. It adds to `misspelt` even if a later step fails.
 pub(super) fn compile(
     schema: &mut LocalSchema,
     definition: &Definition,
+    misspelt: &mut MisspeltColumns,
 ) -> Result<Compiled, Diagnostic> {
     let mut described = Described::default();
     let (mut warnings, mut unknown_columns) = (Vec::new(), Vec::new());
     for step in &definition.steps {
         let failed = |message: String| (step.line, without_codes(&message).to_owned());
         schema.run(&step.sql, &mut described).map_err(failed)?;
+        let mut words = described.double_quoted_strings.iter();
+        if step.require.is_some()
+            && let Some(word) = words.find(|word| is_used_as_column(&step.sql, word))
+        {
+            misspelt.insert(step.sql.clone(), word.clone());
+        }
         let names =
             |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
         if let Some(table) = schema.tables.iter().find(|it| {
@@ -128,14 +141,6 @@ pub(super) fn compile(
         warnings,
         unknown_columns,
     })
-}
-
-/// Returns a double-quoted word that a statement uses as a column although it names none. [`compile`] reports SQLite's errors.
-pub(super) fn misspelt_column(schema: &mut LocalSchema, sql: &str) -> Option<String> {
-    let mut described = Described::default();
-    schema.run(sql, &mut described).ok()?;
-    let mut words = described.double_quoted_strings.into_iter();
-    words.find(|word| is_used_as_column(sql, word))
 }
 
 fn has_words(definition: &str, one: &str, next: &str) -> bool {

@@ -6,7 +6,7 @@ use tidemark_apps::{Definition, GuardFlaw, VIEW, parse_statements};
 use tidemark_client::{Client, FailureKind};
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::compile::misspelt_column;
+use super::compile::MisspeltColumns;
 use crate::commands::migrations::LocalSchema;
 use crate::terminal::note;
 
@@ -33,10 +33,11 @@ enum Flaw {
 }
 
 impl FlawedGuard {
-    /// Checks all guards of these definitions. Without a schema it takes each view for a table, and finds no misspelt column.
+    /// Checks all guards of these definitions. Without a schema it takes each view for a table.
     pub(super) fn find(
         definitions: &[Definition],
-        mut schema: Option<&mut LocalSchema>,
+        schema: Option<&LocalSchema>,
+        misspelt: &MisspeltColumns,
     ) -> Vec<Self> {
         let views = schema.iter().flat_map(|it| &it.views);
         let views = Vec::from_iter(views.map(|it| (it.name.clone(), it.sql.clone())));
@@ -44,11 +45,8 @@ impl FlawedGuard {
         for definition in definitions {
             found.extend(definition.steps.iter().filter_map(|step| {
                 let word = step.require.clone()?;
-                let misspelt = schema
-                    .as_deref_mut()
-                    .and_then(|it| misspelt_column(it, &step.sql));
-                let flaw = match misspelt {
-                    Some(column) => Flaw::MisspeltColumn(column),
+                let flaw = match misspelt.get(&step.sql) {
+                    Some(column) => Flaw::MisspeltColumn(column.clone()),
                     None => Flaw::Form(step.guard_flaw(&views)?),
                 };
                 Some(Self {
@@ -66,7 +64,11 @@ impl FlawedGuard {
     /// Checks the guards in the SQL of a migration, where each definition is a string.
     pub(crate) fn in_migration(sql: &str) -> Vec<Self> {
         let parsed = tokens(sql).filter_map(|it| parse_statements(&unquoted(it.text)).ok());
-        Self::find(&Vec::from_iter(parsed.flatten()), None)
+        Self::find(
+            &Vec::from_iter(parsed.flatten()),
+            None,
+            &MisspeltColumns::new(),
+        )
     }
 
     /// Whether the guard may admit everybody. Other flaws may be intentional, so they only get a warning.
