@@ -6,6 +6,7 @@ mod patch;
 mod source;
 
 use std::error::Error;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::{env, fs};
@@ -62,7 +63,11 @@ fn build() -> Result<(), Box<dyn Error>> {
     patches.sort();
     let original = fs::read_to_string(bundled.join("src/sqlite3.c"))?;
     let patched = out.join("sqlite3.c");
-    fs::write(&patched, patch::apply(&original, &patches)? + MARKER)?;
+    let source = patch::apply(&original, &patches)? + MARKER;
+    let mut hasher = DefaultHasher::new();
+    hasher.write(source.as_bytes());
+    println!("cargo:rustc-env=LIBSQL_SOURCE_HASH={:x}", hasher.finish());
+    fs::write(&patched, source)?;
 
     let mut compiler = cc::Build::new();
     compiler.file(patched).include(bundled.join("src"));

@@ -27,6 +27,9 @@ unsafe extern "C" {
     /// With 1, new indexes, generated columns and `CHECK`s of this connection store the results of earlier releases.
     pub fn tidemark_set_older_writers(connection: *mut sqlite3, has_some: std::ffi::c_int);
 
+    /// Returns the bit of a corrected function's group, and 0 for any other name.
+    pub fn tidemark_function_group(name: *const std::ffi::c_char) -> u8;
+
     /// Returns the groups of functions whose results the loaded schema stores.
     pub fn tidemark_stored_groups(connection: *mut sqlite3) -> u16;
 
@@ -36,6 +39,9 @@ unsafe extern "C" {
     /// Keeps changes of the schema from switching these groups between old and corrected results. Returns the former setting.
     pub fn tidemark_pin_groups(connection: *mut sqlite3, groups: u16) -> u16;
 }
+
+/// A hash of the patched source. It changes this crate's metadata with each patch, so that incremental builds link the programs again.
+pub const SOURCE_HASH: &str = env!("LIBSQL_SOURCE_HASH");
 
 /// The destructor that tells SQLite that a value outlives its use.
 pub const SQLITE_STATIC: sqlite3_destructor_type = None;
