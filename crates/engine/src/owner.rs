@@ -439,6 +439,7 @@ impl Owner {
         let ran = self.run_time_sliced(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {
             script.create_virtual_tables(self.sql.connection(), rights, control)?;
+            script.check_stored_results(self.sql.connection(), control)?;
             Ok(ran)
         });
         let RunOutcome {

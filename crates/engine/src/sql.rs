@@ -36,6 +36,8 @@ mod vectors;
 mod view_depth;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use tidemark_protocol::connection_state::DEFER_FOREIGN_KEYS;
 use tidemark_protocol::render::{AnswerLimit, Interest, ResultSink, StatementStatistics};
@@ -154,6 +156,8 @@ pub(crate) struct Sql {
     loaded_schema_bytes: Option<usize>,
     /// The schema version for which the cached statements are valid: see [`Sql::use_schema`].
     cached_for_schema: Option<u32>,
+    /// The owner's [`Options::has_older_writers`](crate::Options::has_older_writers).
+    has_older_writers: Option<Arc<AtomicBool>>,
     unreported: PendingMetrics,
     connection: Connection,
 }
@@ -208,6 +212,7 @@ impl Sql {
             cache_kib,
             loaded_schema_bytes: None,
             cached_for_schema: None,
+            has_older_writers: None,
             unreported: PendingMetrics::default(),
             connection,
         }
@@ -215,6 +220,11 @@ impl Sql {
 
     pub(crate) fn connection(&self) -> &Connection {
         &self.connection
+    }
+
+    /// Makes changes of the schema store old results of SQL functions while `flag` is set.
+    pub(crate) fn follow_older_writers(&mut self, flag: Arc<AtomicBool>) {
+        self.has_older_writers = Some(flag);
     }
 
     /// Makes SQLite itself refuse writes, as a last line of defence.

@@ -5,7 +5,6 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::Owner;
 use crate::error::EngineError;
@@ -80,12 +79,6 @@ impl Owner {
         if self.sql.sql.is_none() {
             self.connect_again()?;
         }
-        let has_older = self
-            .shared
-            .options
-            .has_older_writers
-            .load(Ordering::Relaxed);
-        self.sql.connection().set_older_writers(has_older);
         Ok(())
     }
 
@@ -110,7 +103,8 @@ impl Owner {
 
     pub(super) fn use_connection(&mut self, connection: Connection) {
         let options = &self.shared.options;
-        let sql = Sql::new(connection, options.statements_cached, options.cache_kib);
+        let mut sql = Sql::new(connection, options.statements_cached, options.cache_kib);
+        sql.follow_older_writers(Arc::clone(&options.has_older_writers));
         self.sql.sql = Some(Box::new(sql));
         self.sql.install_hook();
         self.shared.owner_use.note(&options.budget);

@@ -16,8 +16,10 @@
 //! Imported SQL is not trusted to write `sqlite_schema`. So those INSERTs are removed from the text, and [`virtual_tables`] validates
 //! and creates the virtual tables after all other statements have run.
 
+mod computed;
 mod fts5;
 mod statements;
+mod stored_results;
 mod virtual_tables;
 
 use std::ffi::CStr;
@@ -198,6 +200,27 @@ impl<'s> Script<'s> {
         let made = virtual_tables::make(connection, &self.tables);
         connection.clear_limits();
         made
+    }
+
+    /// Checks that a dump's data fits this database's results of SQL functions. Call this once the virtual tables exist.
+    pub(super) fn check_stored_results(
+        &self,
+        connection: &Connection,
+        control: &Control,
+    ) -> Result<(), RunError> {
+        if self.rules != Rules::Script {
+            return Ok(());
+        }
+        let mut texts = self.texts().map(|text| text.sql);
+        let export = texts.find(|sql| stored_results::is_export(sql));
+        if export.is_none() && self.tables.is_empty() {
+            return Ok(());
+        }
+        let _account = connection.open_account();
+        connection.bound(control.deadline, control.steps_max);
+        let checked = stored_results::check(connection, export, &self.tables);
+        connection.clear_limits();
+        checked
     }
 
     /// Adds the failed statement's number, line and beginning to a script's error message.

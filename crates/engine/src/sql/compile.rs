@@ -1,6 +1,7 @@
 //! Takes each statement of a text from the cache or compiles it, and then runs it.
 
 use std::ffi::CStr;
+use std::sync::atomic::Ordering;
 
 use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, old_groups};
 use tidemark_protocol::render::ResultSink;
@@ -31,10 +32,6 @@ impl Sql {
     ) -> Result<(), RunError> {
         // Check even for a cached statement, which may expand views through `pragma_table_info`.
         self.check_view_memory()?;
-        if run.options.access == Access::Write {
-            // An export's rows and full-text indexes fit the results that its database had, so its old results stay old.
-            self.connection.pin_groups(old_groups(text.sql));
-        }
         sink.begin_text();
         let mut prepared = if run.describe_only {
             // Describing does not run the statement, so SQLite would not notice a stale schema. Reload the schema, and bypass the
@@ -89,6 +86,9 @@ impl Sql {
             let head = StatementKind::of(&text.sql[run.start..]);
             self.before_statement(run);
             let is_defining = head.verb == Verb::Define;
+            if head.verb != Verb::Other && run.options.access == Access::Write {
+                self.choose_stored_results(text.sql);
+            }
             self.check_view_memory()?;
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
             if is_defining || head.is_explained {
@@ -119,6 +119,16 @@ impl Sql {
             return Err(RunError::Sql(own_error(NO_STATEMENT, before)));
         }
         Ok(())
+    }
+
+    /// Tells libSQL which results of SQL functions to store, before a statement of `sql` that may change the schema.
+    fn choose_stored_results(&self, sql: &str) {
+        if let Some(flag) = &self.has_older_writers {
+            self.connection
+                .set_older_writers(flag.load(Ordering::Relaxed));
+        }
+        // An export's rows and full-text indexes fit the results that its database had, so its old results stay old.
+        self.connection.pin_groups(old_groups(sql));
     }
 
     fn before_statement(&self, run: &Run<'_>) {

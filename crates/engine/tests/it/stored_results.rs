@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use tidemark_engine::Options;
+use tidemark_protocol::{Rights, Rules};
 
 use crate::dump::{export, import};
-use crate::support::Node;
+use crate::support::{Node, Rows, soon, stamp, statement};
 
 const VISITS: &str = "CREATE TABLE t(x); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999')";
 const OLD_DAY: &str = "2025-01-01";
@@ -263,6 +264,118 @@ fn dropping_an_old_index_does_not_change_the_text_of_a_new_full_text_index() {
         node.commit("DROP TABLE f; CREATE INDEX i ON t(date(x))");
         expect_day(&mut node, RIGHT_DAY);
     }
+}
+
+const GENERATED: &str = "ALTER TABLE t ADD day AS (date(x))";
+const VIEWED: &str = "CREATE VIEW days AS SELECT rowid AS id, date(x) AS day FROM t;
+    CREATE VIRTUAL TABLE f USING fts5(day, content=days, content_rowid=id); INSERT INTO f(f) VALUES ('rebuild')";
+
+fn corrected(sql: &str) -> Node {
+    let mut node = Node::new();
+    node.commit(sql);
+    node
+}
+
+/// Exports a database with the mark of 0.3.0, as that release's command does when it converts any SQLite file.
+fn export_as_old(node: &Node) -> String {
+    export(node).replace("/* Format 2. */ ", "")
+}
+
+#[track_caller]
+fn expect_refusal(node: &mut Node, sql: &str, reason: &str) {
+    let (sql, mut rows) = ([statement(sql)], Rows::default());
+    let ran = node.owner.execute_under(
+        Rules::Script,
+        Rights::ALL,
+        &sql,
+        &stamp(),
+        &soon(),
+        &mut rows,
+    );
+    let error = ran.unwrap_err().to_string();
+    assert!(error.contains(reason), "{error}");
+    assert!(node.refused("SELECT * FROM t").contains("no such table"));
+}
+
+#[test]
+fn an_export_is_refused_only_if_its_data_depends_on_results_that_differ_in_the_target() {
+    let other = "CREATE TABLE y(a); CREATE INDEX yi ON y(date(a)); CREATE VIRTUAL TABLE yf USING fts5(a, content='')";
+    let contentless = "CREATE VIRTUAL TABLE f USING fts5(day, content=''); INSERT INTO f(rowid, day) SELECT 1, date(x) FROM t";
+    let ordinary = "CREATE INDEX i ON t(date(x)); CREATE TABLE empty(x, day AS (date(x)));
+        CREATE VIRTUAL TABLE f USING fts5(x, content=t); INSERT INTO f(f) VALUES ('rebuild')";
+    let in_old_cell = Options::default();
+    in_old_cell.has_older_writers.store(true, Ordering::Relaxed);
+    let [old, new]: [fn(&str) -> Node; 2] = [upgraded, corrected];
+    for (source, mut target) in [
+        (old, corrected(other)),
+        (new, upgraded(other)),
+        (new, Node::with(&in_old_cell)),
+    ] {
+        let file = |sql: &str| export(&source(&format!("{VISITS}; {sql}")));
+        for sql in [GENERATED, VIEWED, contentless] {
+            expect_refusal(&mut target, &file(sql), "would compute other results");
+        }
+        import(&mut target, &file(ordinary));
+        assert_eq!(target.read("SELECT count(*) FROM f('2024')").1.integer(), 1);
+    }
+}
+
+#[test]
+fn an_export_with_a_wrong_mark_loses_no_row() {
+    let source = corrected(
+        "CREATE TABLE t(x, day AS (date(x)) UNIQUE ON CONFLICT REPLACE);
+         INSERT INTO t VALUES ('2024-12-31 23:59:59.9999'), ('2025-01-01')",
+    );
+    let mut copy = Node::new();
+    expect_refusal(
+        &mut copy,
+        &export_as_old(&source),
+        "only 1 of the export's 2 rows",
+    );
+    import(&mut copy, &export(&source));
+    assert_eq!(copy.read("SELECT count(*) FROM t").1.integer(), 2);
+}
+
+#[test]
+fn a_full_text_index_in_a_file_with_a_wrong_mark_or_none_is_rebuilt() {
+    let of_column = format!(
+        "{GENERATED}; CREATE VIRTUAL TABLE f USING fts5(day, content=t); INSERT INTO f(f) VALUES ('rebuild')"
+    );
+    for index in [VIEWED, of_column.as_str()] {
+        let sql = format!("{VISITS}; {index}");
+        let old = export(&upgraded(&sql));
+        let unmarked = String::from_iter(old.lines().filter(|it| !it.starts_with("/*")));
+        for (file, day) in [
+            (unmarked, RIGHT_DAY),
+            (export_as_old(&corrected(&sql)), OLD_DAY),
+        ] {
+            let mut copy = Node::new();
+            import(&mut copy, &file);
+            let found = copy.read(&format!("SELECT day FROM f('\"{day}\"')"));
+            assert_eq!(found.1.text(), day);
+        }
+    }
+}
+
+#[test]
+fn an_import_adds_no_row_to_a_full_text_index_of_only_some() {
+    let sql = format!("{VISITS}; {VIEWED}; INSERT INTO t VALUES ('1999-01-01')");
+    let mut copy = Node::new();
+    import(&mut copy, &export(&corrected(&sql)));
+    assert_eq!(copy.read("SELECT count(*) FROM f('1999')").1.integer(), 0);
+}
+
+#[test]
+fn a_database_stays_marked_when_it_is_restored_to_a_state_without_corrected_results() {
+    let (mut past, mut node) = (corrected(VISITS), corrected(VISITS));
+    node.commit("CREATE INDEX i ON t(date(x))");
+    let hashes = past.owner.page_hashes();
+    let read = |page, into: &mut _| past.owner.page(page, into).map_err(std::io::Error::other);
+    let restored = node.owner.restore(&hashes, read, &stamp(), &[]);
+    let next = restored.unwrap().expect("the pages differ").header().next;
+    node.owner.apply_pending(next.seq).unwrap();
+    assert!(!is_marked(&past));
+    assert!(is_marked(&node));
 }
 
 /// The fault comes from converting 2^64 to an integer, whose result depends on the processor.

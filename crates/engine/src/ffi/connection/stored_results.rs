@@ -2,13 +2,20 @@
 //!
 //! `stored-function-results.patch` implements the choice. It sorts the functions into groups, each of which is one bit here.
 
-use std::ffi::c_int;
+use std::ffi::{CString, c_int};
 
 use tidemark_libsql as c;
 
 use super::Connection;
 
 impl Connection {
+    /// Returns the group of a corrected function, and 0 for any other name.
+    pub(crate) fn function_group(name: &str) -> u16 {
+        let name = CString::new(name).unwrap_or_default();
+        // SAFETY: the name ends with a zero byte, and libSQL only compares it with constants.
+        u16::from(unsafe { c::tidemark_function_group(name.as_ptr()) })
+    }
+
     /// Passes [`Options::has_older_writers`](crate::Options::has_older_writers) to libSQL.
     pub(crate) fn set_older_writers(&self, has_some: bool) {
         // SAFETY: the connection is open.

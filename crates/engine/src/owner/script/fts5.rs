@@ -84,6 +84,11 @@ pub(super) fn parse_structure(record: &[u8], blocks: u64) -> Option<Vec<Pages>> 
     (all.len() as u64 == total).then_some(all)
 }
 
+/// Parses the number of indexed rows from the record of totals, which is empty in a new index.
+pub(super) fn parse_row_count(totals: &[u8]) -> u64 {
+    Input(totals).varint().unwrap_or(0)
+}
+
 /// Reads the pages of a segment in their order.
 #[derive(Debug)]
 pub(super) struct Segment {

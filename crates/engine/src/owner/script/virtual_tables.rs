@@ -14,7 +14,7 @@ use tidemark_protocol::{Value, ValueRef};
 use super::fts5::{self, Detail, Segment};
 use crate::error::SqlError;
 use crate::ffi::{Code, Connection, Prepared, Step, create_in_scratch, with_writable_schema};
-use crate::sql::{RunError, engine_error};
+use crate::sql::{RunError, engine_error, failure};
 use crate::tools::export::modules;
 
 /// The row id of the structure record in FTS5's data table.
@@ -32,7 +32,7 @@ pub(super) struct VirtualTable {
     pub(super) statement: usize,
 }
 
-enum Failure {
+pub(super) enum Failure {
     /// The dump is invalid, with the message for the client.
     Invalid(String),
     /// A limit was exceeded, or storage failed.
@@ -65,7 +65,7 @@ pub(super) fn make(connection: &Connection, tables: &[VirtualTable]) -> Result<(
     each(&|table| maker.open(table))
 }
 
-struct VtabImporter<'c>(&'c Connection);
+pub(super) struct VtabImporter<'c>(pub(super) &'c Connection);
 
 impl VtabImporter<'_> {
     /// Checks that the virtual table is allowed, and that its shadow tables exist and are valid.
@@ -213,19 +213,18 @@ impl VtabImporter<'_> {
         Ok(bound.text(0))
     }
 
-    fn prepare(&self, sql: &str) -> Result<Prepared, Failure> {
+    pub(super) fn prepare(&self, sql: &str) -> Result<Prepared, Failure> {
         let sql = to_c_string(sql)?;
         let prepared = self.0.prepare_internal(&sql);
         prepared.map_err(|code| self.classify_error(code))
     }
 
     /// Classifies SQLite's last error. Corruption here is the fault of the imported dump, not of storage.
-    fn classify_error(&self, code: Code) -> Failure {
+    pub(super) fn classify_error(&self, code: Code) -> Failure {
         match self.0.stopped() {
             Some(stopped) => Failure::Stopped(stopped.into()),
             None if code.is_system_error() && code.primary() != Code::CORRUPT => {
-                let error = engine_error(self.0, code, "make a virtual table");
-                Failure::Stopped(RunError::Storage(error))
+                Failure::Stopped(failure(self.0, code, None, 0, "check an import into"))
             }
             None => Failure::Invalid(self.0.message()),
         }
