@@ -28,7 +28,7 @@ import type { Dial, Socket } from "./websocket.js";
 
 /** A message above 128 KiB would end the socket. This leaves room for a bookmark and an ETag. */
 const WATCH_BYTES_MAX = (128 << 10) - 256;
-/** JavaScript cannot send a WebSocket ping. Nodes of all releases answer this with an error for the id 0, which no watch has. */
+/** JavaScript cannot send a WebSocket ping. A node answers this with a pong, or before 0.4.0 with an error for the unused id 0. */
 const PING = '{"type":"ping","id":0}';
 /** The silence before a ping, and the time for any message to follow it. */
 const PING_AFTER_MS = 3000;

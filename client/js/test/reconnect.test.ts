@@ -168,6 +168,9 @@ test("a socket that answers no ping is replaced, and the next has time for a lar
   socket.say(state(1, whole(1, "a")));
   pass(7);
   assert.deepEqual(socket.sent.slice(2), [{ type: "ping", id: 0 }]);
+  socket.say({ type: "pong", id: 0 });
+  pass(7);
+  // Nodes before 0.4.0 know no ping.
   socket.say(error(400, 0));
   pass(7);
   assert.deepEqual(one.told, ["live", "a"]);

@@ -187,6 +187,15 @@ async fn malformed_message_ends_only_its_own_watch_and_names_the_field() {
 }
 
 #[tokio::test]
+async fn ping_gets_a_pong_and_ends_no_watch() {
+    let (server, source) = leader(&Keyring::default()).await;
+    let mut socket = open(&server, [watch(1, 0), json!({ "type": "ping", "id": 1 })]).await;
+    assert_eq!(next(&mut socket).await, json!({ "type": "pong", "id": 1 }));
+    source.tell("kept").await;
+    assert_eq!(next(&mut socket).await["text"], "kept");
+}
+
+#[tokio::test]
 async fn socket_without_a_hello_or_without_a_token_is_closed() {
     let server = Server::locked().await;
     for hello in [None, Some(json!({ "type": "hello" }))] {

@@ -22,6 +22,8 @@ pub(super) enum Message {
     },
     Stale(String),
     End(Cursor),
+    /// The answer to a socket's ping with this id.
+    Pong(u64),
     /// An error. With an id it ends only that watch, and otherwise the whole subscription.
     Error(Option<u64>, Failure),
 }
@@ -35,6 +37,7 @@ impl Message {
     pub(super) fn into_json(self) -> Bytes {
         let json = match self {
             Self::Data { json, .. } => return json,
+            Self::Pong(id) => return format!(r#"{{"type":"pong","id":{id}}}"#).into(),
             Self::Stale(message) => serde_json::to_vec(&ServerMessage::Stale { message }),
             Self::End(cursor) => serde_json::to_vec(&changes::Message::<()>::End { cursor }),
             Self::Error(id, failure) => serde_json::to_vec(&ServerMessage::error(id, &failure)),

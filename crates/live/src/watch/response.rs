@@ -75,7 +75,7 @@ impl Framing {
         let is_last = message.is_last();
         let cursor = match message {
             Message::Data { cursor, .. } | Message::End(cursor) => Some(cursor),
-            Message::Stale(_) | Message::Error(..) => None,
+            Message::Stale(_) | Message::Pong(_) | Message::Error(..) => None,
         };
         self.write(out, cursor, &message.into_json());
         is_last
@@ -91,6 +91,7 @@ impl Framing {
                 }
             },
             Message::End(_) => return true,
+            Message::Pong(_) => return false,
             Message::Stale(reason) => Failure::unavailable(reason),
             Message::Error(_, failure) => failure,
         };

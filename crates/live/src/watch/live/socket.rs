@@ -152,11 +152,11 @@ impl Connection {
                         return Ok(());
                     }
                     Some(Ok(frame)) => {
-                        let refusals = match self.app.clone() {
+                        let replies = match self.app.clone() {
                             Some(app) => Box::pin(self.receive_from_user(&app, frame)).await?,
                             None => self.receive(frame)?,
                         };
-                        refusals.into_iter().map(Outgoing::OfWatches).collect()
+                        replies.into_iter().map(Outgoing::OfWatches).collect()
                     }
                     // Between nodes an unreadable frame means corruption. The other node will reconnect.
                     Some(Err(_)) if serves_relay => return Ok(()),
@@ -215,13 +215,13 @@ impl Connection {
         (Data::Text, json)
     }
 
-    /// Handles a frame. Returns an error message for each watch or stream that it refuses.
+    /// Handles a frame. Returns a pong for a ping, and an error message for each watch or stream that it refuses.
     fn receive(&mut self, frame: Frame) -> Result<Vec<Message>, Failure> {
-        let mut refusals = Vec::new();
-        for message in self.decode(frame, |text| serde_json::from_str(text), &mut refusals)? {
-            refusals.extend(self.apply(message)?);
+        let mut replies = Vec::new();
+        for message in self.decode(frame, |text| serde_json::from_str(text), &mut replies)? {
+            replies.extend(self.apply(message)?);
         }
-        Ok(refusals)
+        Ok(replies)
     }
 
     /// Returns the messages in a frame. `parse` parses a client's message; nodes use another format.
@@ -229,7 +229,7 @@ impl Connection {
         &mut self,
         frame: Frame,
         parse: fn(&str) -> serde_json::Result<ClientMessage>,
-        refusals: &mut Vec<Message>,
+        replies: &mut Vec<Message>,
     ) -> Result<Vec<ClientMessage>, Failure> {
         let messages = match frame {
             frame if self.watches.search.serves_relay => {
@@ -240,7 +240,7 @@ impl Connection {
             Frame::Text(text) => match parse(&text) {
                 Ok(message) => vec![message],
                 Err(error) => {
-                    refusals.push(self.refuse(&text, &error)?);
+                    replies.push(self.answer_other(&text, &error)?);
                     Vec::new()
                 }
             },
@@ -256,9 +256,8 @@ impl Connection {
         Ok(messages)
     }
 
-    /// Answers a message that cannot be parsed. If it has an id, the other watches continue. The JavaScript client relies on
-    /// this answer for its pings.
-    fn refuse(&mut self, text: &str, error: &serde_json::Error) -> Result<Message, Failure> {
+    /// Answers a ping, or refuses a message that cannot be parsed. If that has an id, the other watches continue.
+    fn answer_other(&mut self, text: &str, error: &serde_json::Error) -> Result<Message, Failure> {
         #[derive(Deserialize)]
         struct Head {
             id: u64,
@@ -266,6 +265,9 @@ impl Connection {
         }
 
         let head: Head = serde_json::from_str(text).map_err(|_| malformed(error))?;
+        if head.r#type == "ping" {
+            return Ok(Message::Pong(head.id));
+        }
         self.unwatch(head.id);
         // Parse again as a watch, since serde's error for a tagged enum does not name the invalid field.
         let watch = parse_fields::<WatchMessage>(&mut serde_json::Deserializer::from_str(text));

@@ -308,7 +308,10 @@ impl Watches {
                 // Skip a duplicate error: the leader and this node may both notice that a token has become invalid.
                 Message::Error(Some(id), _) if !self.watches.contains_key(id) => continue,
                 Message::Error(Some(id), _) => self.unwatch(*id),
-                Message::Stale(_) | Message::End(_) | Message::Error(None, _) => {}
+                Message::Stale(_)
+                | Message::End(_)
+                | Message::Pong(_)
+                | Message::Error(None, _) => {}
             }
             return Ok(message);
         }

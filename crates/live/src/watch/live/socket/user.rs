@@ -163,9 +163,9 @@ impl Connection {
         app: &Arc<App>,
         frame: Frame,
     ) -> Result<Vec<Message>, Failure> {
-        let mut refusals = Vec::new();
+        let mut replies = Vec::new();
         self.charge(MESSAGE_TIME + subscription::time_to_send(4 * frame.len()))?;
-        for message in self.decode(frame, parse, &mut refusals)? {
+        for message in self.decode(frame, parse, &mut replies)? {
             self.charge(MESSAGE_TIME)?;
             let is_first = !std::mem::replace(&mut self.has_begun, true);
             match message {
@@ -186,7 +186,7 @@ impl Connection {
                     let id = watch.id;
                     self.unwatch(id);
                     let begun = self.watches.watch(watch, self.credential.clone());
-                    refusals.extend(begun.err().map(|failure| Message::Error(Some(id), failure)));
+                    replies.extend(begun.err().map(|failure| Message::Error(Some(id), failure)));
                 }
                 ClientMessage::Token { id: Some(_), .. } | ClientMessage::Changes { .. } => {
                     return Err(malformed(&"a user's socket does not take this message"));
@@ -194,8 +194,8 @@ impl Connection {
             }
         }
         match self.credential.user() {
-            None if !refusals.is_empty() => Err(failure::no_token()),
-            Some(_) | None => Ok(refusals),
+            None if !replies.is_empty() => Err(failure::no_token()),
+            Some(_) | None => Ok(replies),
         }
     }
 
@@ -258,7 +258,9 @@ impl Connection {
             Message::Stale(_) if self.app.is_some() => {
                 Message::Stale("this node may lack the newest changes".to_owned())
             }
-            Message::Data { .. } | Message::Stale(_) | Message::End(_) => message,
+            Message::Data { .. } | Message::Stale(_) | Message::End(_) | Message::Pong(_) => {
+                message
+            }
         }
     }
 
