@@ -17,7 +17,7 @@ import { Age } from "./age.js";
 import type { Bookmark } from "./bookmark.js";
 import { TidemarkError } from "./error.js";
 import { failure, isOfOneNode, isRetryable, lost, type Miss, thrown } from "./failure.js";
-import { monitor, type Pending } from "./liveness.js";
+import { Liveness, type Pending } from "./liveness.js";
 import type { Nodes } from "./nodes.js";
 
 /** A try with less time than this would sooner end in doubt than in an answer, so it is not made. */
@@ -74,12 +74,14 @@ export interface Tries {
 export class Transport {
   readonly #nodes: Nodes;
   readonly #fetch: Fetch;
+  readonly #liveness: Liveness;
   /** Whether a node has answered, so that `fetch` may hold a connection that dies while it is idle. */
   #hasConnected = false;
 
   constructor(nodes: Nodes, fetch: Fetch) {
     this.#nodes = nodes;
     this.#fetch = fetch;
+    this.#liveness = new Liveness(fetch);
   }
 
   /** Makes the call, within its deadline, and reads the answer. All retries of a request share `tries`. */
@@ -162,11 +164,11 @@ export class Transport {
     const ended = new AbortController();
     const timeLimit = setTimeout(() => aborter.abort(new Error(`no answer within ${Math.round(left)} ms`)), left);
     const bodyLength = call.body?.length ?? 0;
-    const pending = { node, request, bodyLength, absence, hasOtherNodes: this.#nodes.count > 1, hasHead: false };
-    if (pending.hasOtherNodes || this.#hasConnected) {
-      monitor(this.#fetch, pending, ended.signal, (reason) => aborter.abort(new Error(reason)));
+    const hasOtherNodes = this.#nodes.count > 1;
+    const pending = { node, request, bodyLength, absence, hasOtherNodes, hasHead: false, hasSucceeded: false };
+    if (hasOtherNodes || this.#hasConnected) {
+      this.#liveness.monitor(pending, ended.signal, (reason) => aborter.abort(new Error(reason)));
     }
-    let hasRun = false;
     try {
       const response = await this.#fetch(node + call.path, {
         method: call.method,
@@ -191,11 +193,11 @@ export class Transport {
       call.onHead?.(response);
       // The head says what a failure means, even if its text is lost.
       if (!response.ok) return failure(response.status, response.headers, await bounded(response).catch(() => ""));
-      hasRun = true;
+      pending.hasSucceeded = true;
       return await bounded(response);
     } catch (error) {
       if (aborter.signal.aborted) return lost((aborter.signal.reason as Error).message);
-      return thrown(error, hasRun);
+      return thrown(error, pending.hasSucceeded);
     } finally {
       clearTimeout(timeLimit);
       ended.abort();

@@ -37,6 +37,35 @@ for (const url of [NODES, NODES.slice(1)]) {
   }
 }
 
+test("nodes that answer everything after three seconds get few checks, and soon no second tries", async (context) => {
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  let draws = 0;
+  context.mock.method(Math, "random", () => (draws++ * 0.618) % 1);
+  const sent = { checks: 0, tries: 0 };
+  const fetch = async (target: string, { signal }: RequestInit) => {
+    const isCheck = target.includes("/health");
+    sent[isCheck ? "checks" : "tries"] += 1;
+    await new Promise((resolve, reject) => {
+      setTimeout(resolve, 3000);
+      signal?.addEventListener("abort", reject);
+    });
+    return new Response(isCheck ? "running" : "[]");
+  };
+  const insert = connect({ url: NODES, database: "d", fetch, deadline: 120_000 }).prepare("INSERT");
+  const run = async (count: number) => {
+    let answered = 0;
+    sent.checks = sent.tries = 0;
+    for (let begun = 0; begun < count; begun += 1) void insert.run().then(() => answered++);
+    await pass(context, 10_000);
+    assert.equal(answered, count);
+  };
+  await run(1);
+  assert.equal(sent.tries, 3);
+  await run(200);
+  assert.equal(sent.tries, 200);
+  assert.ok(sent.checks < 60, `${sent.checks} checks`);
+});
+
 for (const [kind, keepalive, connections] of [
   ["with keepalives is replaced", "\n", 2],
   ["without keepalives is kept", "", 1],
