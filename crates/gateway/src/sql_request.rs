@@ -169,6 +169,10 @@ impl Routable for SqlRequest<'_> {
         self.is_query()
     }
 
+    fn is_sent_on_in_doubt(&self) -> bool {
+        self.is_query()
+    }
+
     fn settles_outcome(outcome: &SqlOutcome, options: &RequestOptions) -> bool {
         // A retry gets `[]` if the results were too large to store. Only a client that sent its own id expects that.
         let is_whole = |answer: &Answer| options.request.is_some() || answer.results != "[]";

@@ -75,6 +75,12 @@ pub trait Routable: Send {
         None
     }
 
+    /// Whether to send the request on, under the client's id, if its outcome here is unknown and another node takes the lead. A
+    /// successful status must then prove that the request has committed.
+    fn is_sent_on_in_doubt(&self) -> bool {
+        false
+    }
+
     /// Whether the result of a local retry can replace the lost response to a try with an unknown outcome.
     fn settles_outcome(_: &Self::Output, _: &RequestOptions) -> bool {
         true

@@ -333,8 +333,30 @@ impl<'r, R: Routable> Search<'r, R> {
         Box::pin(self.forward(route)).await
     }
 
-    /// Returns the result of the first try if it is not yet consumed. Otherwise runs the request at this node.
+    /// Tries the request at this node. If that leaves it in doubt and another node takes the lead, sends it there once.
     async fn attempt(&mut self) -> Attempted<R> {
+        // The node that forwarded a request retries it itself.
+        let may_send_on = self.options.request.is_some()
+            && !self.options.forwarded
+            && self.doubt.is_none()
+            && self.request.is_sent_on_in_doubt();
+        let doubt = match self.run_here().await {
+            Err(failure) if may_send_on && failure.kind == FailureKind::Unknown => InDoubt {
+                outcome: Err(failure),
+                silent: None,
+            },
+            attempted => return attempted,
+        };
+        let route = self.route.in_cell(self.route.directory().own());
+        let (forwarder, options) = (route.forwarder, self.options);
+        let outgoing = self.request.outgoing(options.request, &options);
+        let retry = Box::pin(forwarder.retry_in_doubt(doubt, route, &outgoing, &options));
+        let response = retry.await?.into_answer(route)?;
+        Ok(Attempt::Done(self.request.forwarded(response)))
+    }
+
+    /// Returns the result of the first try if it is not yet consumed. Otherwise runs the request at this node.
+    async fn run_here(&mut self) -> Attempted<R> {
         if let Some(first) = self.first.take() {
             return first;
         }

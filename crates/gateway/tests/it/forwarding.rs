@@ -647,6 +647,25 @@ async fn only_a_success_settles_what_may_have_been_done() {
     }
 }
 
+#[tokio::test]
+async fn deposed_leader_sends_on_a_write_with_an_id_and_believes_only_a_success() {
+    let id = "11111111-2222-4333-8444-555555555555";
+    let fail = |kind| Reply::Fail(Failure::new(kind, "it went wrong"));
+    let (deposed, successor) = (Server::leading().await, Server::leading().await);
+    deposed.node.set_election_wait(Duration::from_secs(2));
+    deposed.node.follow(Some(successor.base.clone()));
+    deposed.node.script([FailureKind::Unknown; 3].map(fail));
+    successor.node.script([fail(FailureKind::Sql)]);
+
+    deposed.query(INSERT).await.failure(424, 7904, "unknown");
+    assert!(successor.node.executed().is_empty(), "it had no id");
+    let with_id = || deposed.query(INSERT).header("tidemark-request-id", id);
+    with_id().await.failure(424, 7904, "unknown");
+    with_id().await.result();
+    let [_, second] = successor.node.executed().try_into().unwrap();
+    assert_eq!(second.call.request, Some(id.parse().unwrap()));
+}
+
 /// A request that crashes its node must not be retried until all nodes are down.
 #[tokio::test]
 async fn request_that_ends_two_leaders_is_not_passed_on_to_a_third() {

@@ -254,6 +254,10 @@ impl Routable for Call<'_> {
         self.is_post
     }
 
+    fn is_sent_on_in_doubt(&self) -> bool {
+        self.is_post
+    }
+
     fn replica_can_answer(&self, options: &RequestOptions) -> bool {
         !self.is_post && get::replica_can_answer(options)
     }

@@ -52,7 +52,7 @@ impl ForwardError {
 
 impl Forwarder {
     /// Sends the request once more, as soon as a leader is ready.
-    pub(super) async fn retry_in_doubt(
+    pub(crate) async fn retry_in_doubt(
         &self,
         doubt: InDoubt,
         route: DatabaseRoute<'_>,
