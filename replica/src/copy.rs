@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
@@ -137,6 +138,8 @@ struct Inbox {
     released: bool,
     /// Whether a job is posted or running.
     scheduled: bool,
+    /// For how long the applier has finished no work. It is set from the arrival of a transaction until the applier is idle.
+    stalled_for: Option<Duration>,
     tracker: FreshnessTracker,
     relay: Relay,
     /// How often the source has asked for hashes or stopped sending.
@@ -310,6 +313,7 @@ impl DatabaseCopy {
             Command::Transaction(transaction, _) => {
                 inbox.tracker.received(transaction.header().next);
                 inbox.relay.push(transaction);
+                inbox.stalled_for.get_or_insert_default();
             }
             Command::ImageBegin(position, _) => inbox.tracker.image_begun(*position),
             Command::ImageEnd => inbox.tracker.image_ended(),
@@ -436,6 +440,22 @@ impl DatabaseCopy {
         self.inbox.lock().tracker.behind(proof)
     }
 
+    /// Returns for how long a transaction has waited for an applier that finishes no work.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.inbox.lock().stalled_for.unwrap_or_default()
+    }
+
+    /// Returns [`Self::stalled_for`], and adds the time until the next sample to it. Checking files and installing an image do not
+    /// count, because they take long if the database is large.
+    pub(crate) fn sample_stall(&self, interval: Duration) -> Option<Duration> {
+        let mut inbox = self.inbox.lock();
+        let stalled_for = inbox.stalled_for?;
+        if self.with_status(|it| it.condition == Condition::Following || it.asleep()) {
+            inbox.stalled_for = Some(stalled_for + interval);
+        }
+        Some(stalled_for)
+    }
+
     /// Returns what is proved about the copy's freshness.
     pub(crate) fn freshness(&self) -> CopyFreshness {
         let proof = self.stream.probes.proof(); // before the inbox: see `freshness::tracker`
@@ -484,6 +504,7 @@ impl DatabaseCopy {
     /// Takes the next work from the inbox. Returns `None`, and marks the strand as idle, if there is none.
     fn take(&self, intake: Intake) -> Option<Work> {
         let mut inbox = self.inbox.lock();
+        inbox.stalled_for = inbox.stalled_for.and(Some(Duration::ZERO));
         if std::mem::take(&mut inbox.released) {
             return Some(Work::Command(Command::Released));
         }
@@ -494,6 +515,7 @@ impl DatabaseCopy {
         }
         if intake != Intake::All || inbox.commands.is_empty() {
             inbox.scheduled = false;
+            inbox.stalled_for = None;
             return None;
         }
         let mut transactions = Vec::new();

@@ -161,6 +161,7 @@ mod tests {
             children: Children::new(&mut Registry::default()),
             parents: Vec::new(),
             catching_up: Mutex::default(),
+            longest_stall: Mutex::default(),
             idle_ticks: 0.into(),
             commits: 0.into(),
             tasks: Default::default(),

@@ -25,7 +25,7 @@ use crate::config::ReplicaConfig;
 use crate::copy::Command;
 use crate::copy_status::{Condition, Status};
 use crate::demand::{self, metrics::DemandCollector};
-use crate::lag::LagCollector;
+use crate::lag::{LagCollector, watch_progress};
 use crate::metrics::{Age, Metrics, ScrapeCollector};
 use crate::recovery_metrics::RecoveryCollector;
 use crate::resources::Resources;
@@ -123,6 +123,7 @@ impl Replica {
             commits: 0.into(),
             idle_ticks: AtomicU64::new(0),
             catching_up: Mutex::default(),
+            longest_stall: Mutex::default(),
             tasks: Tasks::default(),
         });
         resources.metrics.register(registry);
@@ -164,6 +165,7 @@ impl Replica {
         }
         replica.spawn("keep copies on demand", demand::run(shared()));
         replica.spawn("close idle databases", close_idle(shared(), stop()));
+        replica.spawn("watch the progress", watch_progress(shared()));
         replica.spawn("check the copies", audit(shared(), age, stop()));
         let client = StreamClient::new(shared(), Arc::clone(&state.own));
         replica.spawn("follow the leader", client.run(stop()));

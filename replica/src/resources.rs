@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_engine::{Listeners, Options};
@@ -31,6 +32,8 @@ pub(crate) struct Resources {
     pub(crate) parents: Vec<Source>,
     /// The copies that needed an image, until [`crate::lag`] sees that they have caught up.
     pub(crate) catching_up: Mutex<BTreeSet<LocalId>>,
+    /// The longest stall of a copy, when [`crate::lag`] last sampled them.
+    pub(crate) longest_stall: Mutex<Duration>,
     /// The number of checks for idle copies so far. Copies record their last use by this clock.
     pub(crate) idle_ticks: AtomicU64,
     /// The sum of the published sequence numbers of all copies. A closed copy has none.

@@ -1,8 +1,9 @@
 //! The candidate nodes that a replica tries when it searches for the leader. The list is kept only in memory.
 //!
 //! The order is: a leader reported by another node, the voters that joined after this process started, and then the configured nodes,
-//! which the cell may have replaced. Voters that predate this process are tried only at configured addresses, because the operator
-//! may require that route, such as a tunnel or a TLS proxy.
+//! which the cell may have replaced. Last come the other voters, because a voter that is cut off from them cannot name their leader.
+//! They are left out if a configured URL is not the route to any voter: the operator may then require a tunnel or a TLS proxy, which
+//! the cell's own addresses would bypass.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -51,8 +52,13 @@ struct State {
     silent: Option<Source>,
     /// The leaders that this replica has rejected, by URL, with the reason. No requests are forwarded to them.
     refused: BTreeMap<String, String>,
-    /// The voters in the source's first list. They are reached only as configured.
+    /// The voters in the source's first list.
     first: Option<HashSet<NodeId>>,
+    /// Whether each configured URL has turned out to be the route to a voter.
+    uses_routes: bool,
+    /// The voters of the first list that are tried although they are not configured. They may be unreachable from here, so they get
+    /// requests only once they are known to lead.
+    unlisted: Vec<Source>,
     /// The latest list of voters from the source.
     voters: Vec<(NodeId, String)>,
     /// All nodes to try, with those that joined later first.
@@ -91,6 +97,10 @@ impl Source {
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.upstream == other.upstream || (self.node.is_some() && self.node == other.node)
     }
+
+    fn is_among(&self, others: &[Self]) -> bool {
+        others.iter().any(|other| self.is(other))
+    }
 }
 
 impl Sources {
@@ -112,6 +122,8 @@ impl Sources {
             silent: None,
             refused: BTreeMap::new(),
             first: None,
+            uses_routes: false,
+            unlisted: Vec::new(),
             voters: Vec::new(),
             all: configured.clone(),
             next: 0,
@@ -141,16 +153,19 @@ impl Sources {
         let mut state = self.state.lock();
         let ids = || voters.iter().map(|(node, _)| *node).collect();
         let first = state.first.get_or_insert_with(ids);
-        let joined = voters.iter().filter(|(node, _)| !first.contains(node));
-        let mut all: Vec<_> = joined.filter_map(route).collect();
+        let routes: Vec<_> = voters.iter().filter_map(route).collect();
+        let has_joined = |voter: &Source| voter.node.is_some_and(|node| !first.contains(&node));
+        let (mut all, mut unlisted): (Vec<_>, Vec<_>) =
+            routes.iter().cloned().partition(has_joined);
         for configured in &self.configured {
-            if !all
-                .iter()
-                .any(|named| named.upstream == configured.upstream)
-            {
+            if !configured.is_among(&all) {
                 all.push(configured.clone());
             }
         }
+        state.uses_routes |= self.configured.iter().all(|it| it.is_among(&routes));
+        unlisted.retain(|voter| state.uses_routes && !voter.is_among(&all));
+        all.extend_from_slice(&unlisted);
+        state.unlisted = unlisted;
         state.all = all;
         state.voters = voters;
         self.update_leader_route(&mut state);
@@ -232,11 +247,12 @@ impl Sources {
 
     /// Like [`Self::pick`], and forwards requests to that node from now on.
     pub(crate) fn next(&self, named: Option<Source>, busy: &[Upstream]) -> Option<Source> {
-        let next = self.pick(named, busy)?;
+        let next = self.pick(named.clone(), busy)?;
         let mut state = self.state.lock();
         // Try a silent or rejected node again, but forward no requests to it. At a silent node they would hang.
         let is_silent = state.silent.as_ref().is_some_and(|silent| silent.is(&next));
-        if !is_silent && !state.refused.contains_key(&next.url) {
+        let is_guess = state.unlisted.contains(&next) && named.is_none_or(|named| named != next);
+        if !is_silent && !is_guess && !state.refused.contains_key(&next.url) {
             state.source = next.clone();
         }
         Some(next)
@@ -256,9 +272,11 @@ impl Sources {
         let mut state = self.state.lock();
         let before = state.refused.insert(url.to_owned(), reason.clone());
         if state.source.url == url {
-            let mut others = state.all.iter();
-            if let Some(other) = others.find(|other| !state.refused.contains_key(&other.url)) {
-                state.source = other.clone();
+            let is_usable =
+                |it: &&Source| !state.refused.contains_key(&it.url) && !state.unlisted.contains(it);
+            let other = state.all.iter().find(is_usable).cloned();
+            if let Some(other) = other {
+                state.source = other;
             }
         }
         before != Some(reason)
@@ -346,6 +364,26 @@ mod tests {
         let order = [(); 5].map(|()| next(&sources, None));
         let expected = ["c", "tunnel", "a", "b", "c"].map(|host| format!("http://{host}"));
         assert_eq!(order, expected);
+    }
+
+    #[test]
+    fn unlisted_voters_are_tried_without_requests_unless_that_may_bypass_a_proxy() {
+        for (upstream, expected) in [
+            ("http://a", ["a", "b", "tunnel"]),
+            ("http://proxy", ["proxy"; 3]),
+        ] {
+            let sources = sources(&[upstream], &[(3, "http://tunnel")]);
+            announce(
+                &sources,
+                &[(1, "http://a"), (2, "http://b"), (3, "http://c")],
+            );
+            for host in expected {
+                assert_eq!(next(&sources, None), format!("http://{host}"));
+                assert_eq!(sources.current().url, upstream);
+            }
+            next(&sources, Some(("http://b", Some(2))));
+            assert_eq!(sources.current().url, "http://b", "it is said to lead");
+        }
     }
 
     /// An address that the operator replaced with `via` may be unreachable, or bypass a protecting tunnel or proxy.

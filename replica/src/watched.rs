@@ -41,6 +41,7 @@ impl Copies for Replica {
             None => {
                 !copy.stream().is_connected()
                     || !copy.stream().stalled_for().is_zero()
+                    || copy.stalled_for() > STALE_AFTER
                     || copy.stream().probes.forecast().delay > STALE_AFTER
                     || copy.with_status(|it| {
                         matches!(it.condition, Condition::Resyncing | Condition::Damaged(_))

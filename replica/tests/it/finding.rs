@@ -3,6 +3,8 @@
 use std::time::Instant;
 
 use tidemark_protocol::{Health, NodeId, Term};
+use tidemark_replication::stream::SourceMessage;
+use tidemark_watch::Copies;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -118,6 +120,28 @@ async fn source_that_sends_heartbeats_but_answers_no_probes_is_left_for_its_succ
     assert_eq!(world.node().upstream(), Some(successor));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_upstream_that_is_cut_off_is_left_for_a_voter_that_it_has_named() {
+    let world = World::new().await;
+    let mut next = World::without_replica().await;
+    let successor = next.source.url();
+    next.source.state().node = NodeId(2);
+    next.source.state().term = Term(2);
+    next.source.silence();
+    let voters = vec![
+        (NodeId(1), world.source.url()),
+        (NodeId(2), successor.clone()),
+    ];
+    world.source.send(&SourceMessage::Voters { voters });
+
+    world.source.pause();
+    next.source.serve().await;
+    eventually("requests go to the successor", async || {
+        world.node().upstream().as_ref() == Some(&successor)
+    })
+    .await;
+}
+
 /// A slow leader answers no probes either. The other voters would refuse the requests that it can still run.
 #[tokio::test(flavor = "multi_thread")]
 async fn source_without_a_successor_keeps_the_requests_and_the_replica_stays_ready() {
@@ -146,4 +170,30 @@ async fn replica_whose_streams_keep_going_silent_is_not_ready_unless_the_cell_is
     world.source.silence();
     eventually("ready", async || world.node().check_lag().is_ok()).await;
     assert_eq!(world.read("SELECT count(*) FROM t").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_does_not_apply_what_it_receives_is_stale_and_not_ready() {
+    let world = World::awake().await;
+    let node = world.node();
+    let is_stale = || {
+        Copies::find(node, DB.uuid_if_first())
+            .unwrap()
+            .stale
+            .is_some()
+    };
+    world.threads.hang();
+    // A job that is already running may still apply a write.
+    eventually("a write waits", async || {
+        let hangs = world.threads.holds_a_job();
+        world.write("INSERT INTO t(v) VALUES ('new')");
+        hangs
+    })
+    .await;
+    eventually("stalled", async || is_stale() && node.check_lag().is_err()).await;
+    world.threads.resume();
+    eventually("recovered", async || {
+        !is_stale() && node.check_lag().is_ok()
+    })
+    .await;
 }
