@@ -87,7 +87,9 @@ async fn no_legal_load_ends_a_node_or_fails_a_quiet_tenant() {
     };
     quiet.await;
 
-    eprintln!("{}", noise.summary());
+    for ((load, outcome), count) in noise.take_counts() {
+        eprintln!("{load}, {outcome}: {count}");
+    }
     for node in cell.nodes_mut() {
         assert_eq!(node.ended(), None, "{} has ended", node.name());
     }

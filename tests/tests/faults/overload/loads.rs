@@ -172,10 +172,9 @@ impl Noise {
         }
     }
 
-    pub(super) fn summary(&self) -> String {
-        let line =
-            |((load, outcome), count): (&(&str, &str), _)| format!("{load}, {outcome}: {count}");
-        Vec::from_iter(self.record().counts.iter().map(line)).join("\n")
+    /// Returns the number of answers by load and outcome since the last call.
+    pub(super) fn take_counts(&self) -> BTreeMap<(&'static str, &'static str), usize> {
+        std::mem::take(&mut self.record().counts)
     }
 
     pub(super) fn wrong_answers(&self) -> Vec<String> {
