@@ -236,6 +236,7 @@ pub(crate) fn test_config(directory: &DiskPath) -> PrimaryConfig {
 
 pub(crate) fn test_environment(threads: Arc<dyn Threads>, clock: Arc<dyn Clock>) -> Environment {
     Environment {
+        consensus_runtime: tidemark_host::ConsensusRuntime::default(),
         budget: Arc::default(),
         threads,
         clock,

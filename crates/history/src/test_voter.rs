@@ -50,6 +50,7 @@ pub(crate) fn open_archive(directory: &DiskPath, index: Option<u64>) -> Arc<Arch
         retention: Duration::from_secs(30 * 24 * 3600),
     };
     let environment = Environment {
+        consensus_runtime: tidemark_host::ConsensusRuntime::default(),
         budget: Arc::default(),
         threads: Arc::new(ThreadPool::new(Pool::new(8))),
         clock: Arc::new(Counter::default()),

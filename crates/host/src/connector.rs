@@ -21,6 +21,11 @@ pub trait Connector: Send + Sync + 'static {
     /// Opens a connection. The caller must apply a timeout.
     fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a>;
 
+    /// Like [`Self::connect`], but the connection survives two minutes without packets.
+    fn connect_patient<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
+        self.connect(to)
+    }
+
     /// Reserves the file handle of an HTTP client's connection. A connector that no node owns counts nothing.
     fn reserve_handle(&self) -> io::Result<Option<Reservation>> {
         Ok(None)

@@ -6,6 +6,8 @@
 //!
 //! - Polls are never nested, so a task sees only its own task-local values.
 //! - A thread runs only a few tasks this way. Tokio schedules the rest, and all tasks woken outside a scope.
+//! - The [`ConsensusRuntime`] and the other threads never poll each other's tasks. A client's request would delay heartbeats, and so
+//!   would a SQL thread that is preempted while it polls Raft's core. Such a task is only woken when the scope ends.
 //! - A panic is reported by the task that panicked, whichever thread polled it.
 //!
 //! The mechanism is off on a single-threaded runtime, such as the simulation's, so it is tested with loom instead.
@@ -25,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::state::{Polled, State};
+use crate::ConsensusRuntime;
 
 /// The most tasks queued on one thread. Further ones go to the runtime, to run in parallel.
 const WAITING_MAX: usize = 3;
@@ -98,6 +101,7 @@ where
         stage: Mutex::new(Stage::Pending(Box::pin(future))),
         runtime_waker: AtomicWaker::new(),
         is_eager: runtime.runtime_flavor() == RuntimeFlavor::MultiThread,
+        is_consensus: ConsensusRuntime::is_current(),
         runtime,
     });
     let waker = Waker::from(Arc::clone(&task));
@@ -117,6 +121,7 @@ struct Task<F: Future> {
     runtime_waker: AtomicWaker,
     runtime: Handle,
     is_eager: bool,
+    is_consensus: bool,
 }
 
 enum Stage<F: Future> {
@@ -156,6 +161,10 @@ impl<F: Future> Drop for EagerFuture<F> {
 }
 
 impl<F: Future> Task<F> {
+    fn may_run_here(&self) -> bool {
+        self.is_consensus == ConsensusRuntime::is_current()
+    }
+
     fn take(&self) -> Stage<F> {
         std::mem::replace(&mut self.stage.lock(), Stage::Gone)
     }
@@ -191,6 +200,9 @@ impl<F: Future> Task<F> {
 
 impl<F: Future<Output: Send> + Send + 'static> Runnable for Task<F> {
     fn run_here(self: Arc<Self>) {
+        if !self.may_run_here() {
+            return self.leave_to_runtime();
+        }
         let _entered = self.runtime.enter();
         if self.poll(&Waker::from(Arc::clone(&self))) {
             self.runtime_waker.wake();
@@ -198,7 +210,9 @@ impl<F: Future<Output: Send> + Send + 'static> Runnable for Task<F> {
     }
 
     fn leave_to_runtime(&self) {
-        self.runtime_waker.wake();
+        if self.may_run_here() || self.state.wake() {
+            self.runtime_waker.wake();
+        }
     }
 }
 
@@ -208,7 +222,8 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.state.wake() {
+        // A thread that records the wake keeps all others from scheduling the task. One that cannot run it records it later.
+        if self.may_run_here() && !self.state.wake() {
             return;
         }
         let take_on = |scope: &RefCell<Scope>| {
@@ -220,7 +235,7 @@ impl<F: Future<Output: Send> + Send + 'static> Wake for Task<F> {
         };
         // `try_with` fails on a thread that is exiting. The runtime then gets the task.
         if !self.is_eager || SCOPE.try_with(take_on) != Ok(Some(())) {
-            self.runtime_waker.wake();
+            self.leave_to_runtime();
         }
     }
 }

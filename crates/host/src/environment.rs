@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidemark_protocol::env::{Clock, Random};
 
 use crate::budget::Budget;
-use crate::{Connector, Disk, Threads};
+use crate::{Connector, ConsensusRuntime, Disk, Threads};
 
 /// A node's resource limits, threads, clock, randomness, network and disk.
 #[derive(Clone, derive_more::Debug)]
@@ -15,6 +15,8 @@ pub struct Environment {
     pub budget: Arc<Budget>,
     /// The threads that run SQL and other work that blocks.
     pub threads: Arc<dyn Threads>,
+    /// Runs Raft, and the connections between voters.
+    pub consensus_runtime: ConsensusRuntime,
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,
     /// Opens connections to other nodes.

@@ -7,6 +7,7 @@
 //! | work that blocks | [`Threads`], or a [`Strand`] if its jobs must run in order |
 //! | long work that no client waits for | [`Background`] |
 //! | a task that runs as long as the node | [`Tasks`] |
+//! | a task that must not wait behind clients | [`ConsensusRuntime`] |
 //! | the time that a request has left | [`Deadline`] |
 //! | a time of day that does not jump with the machine's | [`SteadyClock`] |
 //! | pauses between tries | [`Backoff`] |
@@ -23,6 +24,7 @@ mod background;
 mod backoff;
 pub mod budget;
 mod connector;
+mod consensus_runtime;
 mod credential_text;
 pub mod data_directory;
 mod deadline;
@@ -45,6 +47,7 @@ pub use address::{Address, AddressError};
 pub use background::Background;
 pub use backoff::{Backoff, jitter};
 pub use connector::{Connecting, Connector, Io, TcpConnector};
+pub use consensus_runtime::{ConsensusRuntime, ConsensusThreads};
 pub use credential_text::credential_text;
 pub use deadline::{Deadline, poll_until};
 pub use disk::{

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::ConsensusRuntime;
+
 /// A background task has failed, and its node cannot go on without it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the task '{task}' {cause}")]
@@ -45,9 +47,19 @@ pub struct Tasks {
 impl Tasks {
     /// Spawns a task that runs as long as the node. Its panic is recorded as the node's failure.
     pub fn spawn(&self, task: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_on(&ConsensusRuntime::default(), task, work);
+    }
+
+    /// Like [`Self::spawn`], for a task that must not wait behind clients.
+    pub fn spawn_on(
+        &self,
+        runtime: &ConsensusRuntime,
+        task: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         self.running
             .lock()
-            .push(tokio::spawn(self.watch(task, work)));
+            .push(runtime.spawn(self.watch(task, work)));
     }
 
     /// Ends all spawned tasks at their next `await`.

@@ -4,7 +4,7 @@
 //! per job, the pool has only one wake-up pending at a time: a thread that takes a job wakes another if more are queued. Idle threads
 //! are woken in LIFO order, which keeps caches warm and lets surplus threads time out.
 //!
-//! SQL threads, and any threads that they start, run at a lower priority. Otherwise dozens of them could starve the few Tokio workers
+//! SQL threads, and any threads that they start, run at a lower priority. Otherwise dozens of them could starve the threads
 //! that send Raft heartbeats, and the leader's lease would expire.
 //!
 //! Invariant: if a job is queued, then either a wake-up is pending or the maximum number of threads are busy.

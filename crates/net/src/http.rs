@@ -28,8 +28,6 @@ use tokio::time::{Instant, timeout};
 use tower::Service;
 use tracing::warn;
 
-use crate::monitored_stream::IS_PATIENT;
-
 /// An HTTP response with a streaming body.
 pub type Answer = Response<Incoming>;
 
@@ -248,16 +246,21 @@ impl Service<Uri> for Dialer {
 
     fn call(&mut self, url: Uri) -> Self::Future {
         let (connector, connect_wait) = (Arc::clone(&self.connector), self.connect_wait);
-        Box::pin(IS_PATIENT.scope(self.is_patient, async move {
+        let is_patient = self.is_patient;
+        Box::pin(async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;
             let _handle = connector.reserve_handle()?;
-            let io = timeout(connect_wait, connector.connect(&address)).await??;
+            let connecting = match is_patient {
+                true => connector.connect_patient(&address),
+                false => connector.connect(&address),
+            };
+            let io = timeout(connect_wait, connecting).await??;
             Ok(HyperConnection {
                 io: TokioIo::new(io),
                 _handle,
             })
-        }))
+        })
     }
 }
 

@@ -5,8 +5,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
+use crate::MovableStream;
 use crate::tls::ConnectionInfo;
 
 pub trait Listen: Send + Sync + 'static {
@@ -28,13 +29,13 @@ pub trait Listen: Send + Sync + 'static {
 }
 
 impl Listen for TcpListener {
-    type Io = TcpStream;
+    type Io = MovableStream;
 
-    async fn accept(&self) -> io::Result<TcpStream> {
+    async fn accept(&self) -> io::Result<MovableStream> {
         let (stream, _) = Self::accept(self).await?;
         // Disable Nagle's algorithm: messages are written whole, so it would only delay them.
         stream.set_nodelay(true)?;
-        Ok(stream)
+        Ok(MovableStream::new(stream))
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {

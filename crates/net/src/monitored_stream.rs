@@ -22,7 +22,8 @@ use tokio::net::TcpStream;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection is dead when this many probes in a row are lost.
 const PROBES_MAX: u32 = 4;
-const SILENCE_MAX: Duration = PROBE_INTERVAL.saturating_mul(PROBES_MAX + 1);
+/// How long the peer's kernel may leave a probe or data unacknowledged.
+pub const SILENCE_MAX: Duration = PROBE_INTERVAL.saturating_mul(PROBES_MAX + 1);
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(PROBE_INTERVAL)
     .with_interval(PROBE_INTERVAL)
@@ -33,13 +34,7 @@ const PATIENT_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(10))
     .with_retries(9);
 /// A kernel accepts this much for a process that does not read. It is half of Linux's initial receive window.
-const BUFFERED_BYTES: usize = 32 << 10;
-
-tokio::task_local! {
-    /// Whether the connection that is being opened gets the patient keepalive and no user timeout. The HTTP client sets it around
-    /// its call of the connector, whose interface knows nothing of TCP.
-    pub(crate) static IS_PATIENT: bool;
-}
+pub const BUFFERED_BYTES: usize = 32 << 10;
 
 /// A connection whose reads and writes fail with [`io::ErrorKind::TimedOut`] once it is dead.
 pub(crate) struct MonitoredStream {
@@ -53,8 +48,8 @@ pub(crate) struct MonitoredStream {
 }
 
 impl MonitoredStream {
-    pub(crate) fn new(stream: TcpStream) -> io::Result<Self> {
-        let is_patient = IS_PATIENT.try_with(|it| *it).unwrap_or(false);
+    /// A patient connection gets the slow keepalive and no user timeout.
+    pub(crate) fn new(stream: TcpStream, is_patient: bool) -> io::Result<Self> {
         let keepalive = if is_patient {
             PATIENT_KEEPALIVE
         } else {
@@ -150,9 +145,10 @@ mod tests {
     use super::*;
 
     /// Returns both ends of a connection that has carried one large request and its answer.
-    async fn used_connection() -> io::Result<(MonitoredStream, TcpStream)> {
+    async fn used_connection(is_patient: bool) -> io::Result<(MonitoredStream, TcpStream)> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let mut near = MonitoredStream::new(TcpStream::connect(listener.local_addr()?).await?)?;
+        let stream = TcpStream::connect(listener.local_addr()?).await?;
+        let mut near = MonitoredStream::new(stream, is_patient)?;
         let (mut far, _) = listener.accept().await?;
         let (sent, mut received) = (vec![1; 2 * BUFFERED_BYTES], vec![0; 2 * BUFFERED_BYTES]);
         tokio::try_join!(near.write_all(&sent), far.read_exact(&mut received))?;
@@ -164,7 +160,7 @@ mod tests {
     #[tokio::test]
     async fn connection_that_loses_all_packets_fails_whether_idle_or_sending() -> io::Result<()> {
         async fn check(request: &[u8]) -> io::Result<()> {
-            let (mut near, far) = used_connection().await?;
+            let (mut near, far) = used_connection(false).await?;
             // The BPF instruction `ret #0` drops each packet.
             SockRef::from(&far).attach_filter(&[SockFilter::new(6, 0, 0, 0)])?;
             near.write_all(request).await?;
@@ -177,7 +173,7 @@ mod tests {
 
     #[tokio::test]
     async fn patient_connection_survives_an_outage() -> io::Result<()> {
-        let (mut near, mut far) = IS_PATIENT.scope(true, used_connection()).await?;
+        let (mut near, mut far) = used_connection(true).await?;
         near.write_u8(0).await?;
         SockRef::from(&far).attach_filter(&[SockFilter::new(6, 0, 0, 0)])?;
         sleep(SILENCE_MAX + 2 * PROBE_INTERVAL).await;
@@ -190,7 +186,7 @@ mod tests {
     #[tokio::test]
     async fn peer_that_reads_late_keeps_its_connection() -> io::Result<()> {
         async fn check(bytes: usize) -> io::Result<()> {
-            let (mut near, mut far) = used_connection().await?;
+            let (mut near, mut far) = used_connection(false).await?;
             let ask = async {
                 near.write_u8(0).await?;
                 near.write_all(&vec![0; bytes]).await?;

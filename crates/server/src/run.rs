@@ -12,7 +12,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::os::resident_bytes;
-use tidemark_host::{Environment, SystemClock, SystemRandom, ThreadPool};
+use tidemark_host::{ConsensusThreads, Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
 use tokio::net::{TcpListener, TcpSocket};
@@ -83,6 +83,10 @@ pub fn run_in(
         let machine = Sizes::within(memory, handles, cores).on_disk(disk);
         let budget = Budget::new(config.sizes(machine));
         budget.limit_memory(memory, resident_bytes);
+        let is_voter = directory.identity().role == Role::Primary;
+        let consensus = is_voter.then(ConsensusThreads::start).transpose();
+        let consensus = consensus.context("start the threads for consensus")?;
+        let consensus_runtime = consensus.as_ref().map(ConsensusThreads::runtime);
         let setup = Setup {
             config: &config,
             identity: directory.identity(),
@@ -91,6 +95,7 @@ pub fn run_in(
             environment: Environment {
                 budget: Arc::clone(&budget),
                 threads: Arc::new(ThreadPool::new(budget.sql_threads.clone())),
+                consensus_runtime: consensus_runtime.unwrap_or_default(),
                 clock: Arc::new(SystemClock),
                 random: Arc::new(SystemRandom),
                 connector: Arc::new(

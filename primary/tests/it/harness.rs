@@ -93,6 +93,7 @@ pub(crate) async fn start_registered(
     registry: &mut Registry,
 ) -> Result<Arc<Primary>, PrimaryError> {
     let environment = Environment {
+        consensus_runtime: tidemark_host::ConsensusRuntime::default(),
         budget: Arc::default(),
         threads: Arc::new(TokioThreads(tokio::runtime::Handle::current())),
         clock: Arc::new(SystemClock),

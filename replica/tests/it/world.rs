@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{
@@ -44,14 +45,41 @@ pub struct World {
     /// The replica's upstream URLs. If empty, the source's URL is used.
     pub upstreams: Vec<String>,
     pub parents: Vec<String>,
+    pub threads: Arc<SpawnedThreads>,
     temporary: Vec<TempDir>,
 }
 
-struct SpawnedThreads;
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs each job on a new thread, or holds it back, as if all threads waited for a hung disk.
+#[derive(Default)]
+pub struct SpawnedThreads {
+    held: Mutex<Option<Vec<Job>>>,
+}
+
+impl SpawnedThreads {
+    pub fn hang(&self) {
+        *self.held.lock() = Some(Vec::new());
+    }
+
+    pub fn holds_a_job(&self) -> bool {
+        self.held.lock().as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    pub fn resume(&self) {
+        let held = self.held.lock().take();
+        for job in held.unwrap_or_default() {
+            self.run(job);
+        }
+    }
+}
 
 impl Threads for SpawnedThreads {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        std::thread::spawn(job);
+    fn run(&self, job: Job) {
+        match &mut *self.held.lock() {
+            Some(held) => held.push(job),
+            None => drop(std::thread::spawn(job)),
+        }
     }
 }
 
@@ -97,6 +125,7 @@ impl World {
             idle_wait: Duration::from_millis(40),
             upstreams: Vec::new(),
             parents: Vec::new(),
+            threads: Arc::default(),
             temporary: vec![temporary],
         }
     }
@@ -118,12 +147,13 @@ impl World {
         config.behind_max = BEHIND_MAX;
         config.silence_slack = SILENCE_SLACK;
         let environment = Environment {
+            consensus_runtime: tidemark_host::ConsensusRuntime::default(),
             budget: Budget::new(Sizes {
                 // Smaller than some transactions: back-pressure is at work in every test.
                 received_bytes: 256 << 10,
                 ..Sizes::default()
             }),
-            threads: Arc::new(SpawnedThreads),
+            threads: Arc::<SpawnedThreads>::clone(&self.threads),
             random: Arc::new(Counter(AtomicU64::new(1))),
             connector: Arc::new(TcpConnector),
             clock: Arc::new(SystemClock),

@@ -147,6 +147,7 @@ impl<A: Apis> Server<A> {
         let mut config = GatewayConfig::new(identity);
         change(&mut config);
         let environment = Environment {
+            consensus_runtime: tidemark_host::ConsensusRuntime::default(),
             budget: Arc::clone(&budget),
             threads: Arc::new(ThreadPool::new(Pool::new(1))),
             clock: Arc::new(StoppedClock),

@@ -246,6 +246,7 @@ impl Site {
             None => Arc::new(self.connector.clone()),
         };
         Ok(Environment {
+            consensus_runtime: tidemark_host::ConsensusRuntime::default(),
             budget: self.budget(),
             threads: Arc::new(threads),
             clock: Arc::new(SkewedClock {

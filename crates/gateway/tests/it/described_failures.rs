@@ -205,6 +205,7 @@ async fn serve(kind: FailureKind, key: &SigningKey) -> Api {
         };
     }
     let environment = Environment {
+        consensus_runtime: tidemark_host::ConsensusRuntime::default(),
         budget: Budget::new(sizes),
         threads: Arc::new(ThreadPool::new(Pool::new(1))),
         clock: Arc::new(FixedHost),

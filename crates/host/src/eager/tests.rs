@@ -99,6 +99,22 @@ async fn without_a_scope_or_after_its_panic_the_runtime_polls() {
     assert_eq!(ran_on(waker, tasks).await, 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn consensus_and_the_other_threads_keep_their_own_tasks() {
+    let threads = crate::ConsensusThreads::start().expect("starts");
+    let consensus = threads.runtime();
+    let (first, tasks) = consensus.run(chain(2)).await.expect("runs");
+    let waker = on_another_thread(|| scope(|| first.send(())).expect("waits"));
+    assert_eq!(ran_on(waker, tasks).await, 0);
+
+    let (first, tasks) = chain(2).await;
+    let waker = consensus.run(async {
+        scope(|| first.send(())).expect("waits");
+        thread::current().id()
+    });
+    assert_eq!(ran_on(waker.await.expect("runs"), tasks).await, 0);
+}
+
 #[tokio::test]
 async fn a_runtime_of_one_thread_keeps_its_tasks() {
     let (first, tasks) = chain(2).await;

@@ -184,6 +184,7 @@ impl Cell {
         cell.execute(CATALOGUE, &statements, None);
         cell.refresh();
         let environment = Environment {
+            consensus_runtime: tidemark_host::ConsensusRuntime::default(),
             budget: Arc::default(),
             threads: world.clone(),
             clock: world.clone(),

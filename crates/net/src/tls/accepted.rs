@@ -17,6 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 
 use super::{HTTP_2, Trust};
+use crate::MovableStream;
 
 /// The TLS handshake timeout. It allows for a distant client on a bad link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -168,6 +169,7 @@ async fn open(
     let opening = async {
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE;
+        let stream = MovableStream::new(stream);
         if !is_tls {
             // Accept even forbidden plain HTTP, so that the HTTP server can refuse the client with a reason.
             way.set_transport(if plain {

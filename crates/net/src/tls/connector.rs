@@ -41,24 +41,12 @@ impl TlsConnector {
         let budget = Some(Arc::clone(budget));
         Self { budget, ..self }
     }
-}
 
-impl Connector for TlsConnector {
-    fn reserve_handle(&self) -> io::Result<Option<Reservation>> {
-        let Some(handles) = self.budget.as_ref().map(|budget| &budget.file_handles) else {
-            return Ok(None);
-        };
-        if handles.left() == 0 {
-            return Err(io::Error::other("this process has no file handle to spare"));
-        }
-        Ok(Some(handles.connections.reserve_anyway(Holder::NODE, 1)))
-    }
-
-    fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
+    fn open<'a>(&'a self, to: &'a Address, is_patient: bool) -> Connecting<'a> {
         Box::pin(async move {
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
             stream.set_nodelay(true)?;
-            let stream = MonitoredStream::new(stream)?;
+            let stream = MonitoredStream::new(stream, is_patient)?;
             if !to.tls {
                 return Ok(Box::new(stream) as Box<dyn Io>);
             }
@@ -73,5 +61,25 @@ impl Connector for TlsConnector {
             })?;
             Ok(Box::new(stream) as Box<dyn Io>)
         })
+    }
+}
+
+impl Connector for TlsConnector {
+    fn reserve_handle(&self) -> io::Result<Option<Reservation>> {
+        let Some(handles) = self.budget.as_ref().map(|budget| &budget.file_handles) else {
+            return Ok(None);
+        };
+        if handles.left() == 0 {
+            return Err(io::Error::other("this process has no file handle to spare"));
+        }
+        Ok(Some(handles.connections.reserve_anyway(Holder::NODE, 1)))
+    }
+
+    fn connect<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
+        self.open(to, false)
+    }
+
+    fn connect_patient<'a>(&'a self, to: &'a Address) -> Connecting<'a> {
+        self.open(to, true)
     }
 }

@@ -13,19 +13,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use tidemark_host::{Address, Connecting, Connector, Io};
+use tidemark_net::{BUFFERED_BYTES, SILENCE_MAX};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::time::timeout;
 
 use super::links::{Links, Route};
 use super::net::SimConnector;
 
-/// How long the peer's kernel may leave a probe or data unacknowledged.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Data has no timeout if more than this was written since the last read.
-const TIMED_BYTES_MAX: usize = 32 << 10;
 /// The size of a socket's buffer in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -97,7 +93,7 @@ async fn send(
             error = keep_alive(route) => return Err(error),
         };
         while timeout(SILENCE_MAX, route.pass(bytes)).await.is_err() {
-            if state.bytes_since_read.load(Ordering::Relaxed) <= TIMED_BYTES_MAX {
+            if state.bytes_since_read.load(Ordering::Relaxed) <= BUFFERED_BYTES {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }
