@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::Body as HttpBody;
+use tidemark_host::ConsensusRuntime;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::headers::CLOCK;
 use tower::Service as _;
@@ -24,6 +25,7 @@ use crate::config::GatewayConfig;
 use crate::gateway::Gateway;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
+use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::running::RunningRequests;
 use crate::usage::UsageCounter;
@@ -85,6 +87,10 @@ impl Dispatch {
         &self.gateway.environment.budget
     }
 
+    pub(crate) fn consensus_runtime(&self) -> ConsensusRuntime {
+        self.gateway.environment.consensus_runtime.clone()
+    }
+
     pub(crate) fn usage(&self) -> Option<Arc<UsageCounter>> {
         self.gateway.guard.usage.clone()
     }
@@ -127,6 +133,9 @@ impl Dispatch {
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
+        if !paths::has_priority(request.uri().path()) {
+            self.gateway.start_queue.wait().await;
+        }
         let mut response = self.find_handler(request.map(Body::new)).await;
         if response.status() == StatusCode::FAILED_DEPENDENCY {
             // Send this node's time, so that a client with a slow clock can correct it. Otherwise its retries look expired.

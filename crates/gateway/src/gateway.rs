@@ -39,6 +39,7 @@ use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
 use crate::running::RunningRequests;
+use crate::start_queue::StartQueue;
 use crate::statistics::Statistics;
 use crate::templates::on_first_use;
 use crate::transfer::TransferResources;
@@ -76,6 +77,7 @@ pub struct Gateway {
     pub names: Arc<dyn Names>,
     pub health: Arc<dyn Health>,
     pub admission: Admission,
+    pub start_queue: StartQueue,
     pub sockets: Sockets,
     pub(crate) running: RunningRequests,
     pub(crate) compressor: Compressor,
@@ -126,6 +128,7 @@ impl Gateway {
             names: node.clone(),
             health: node.clone(),
             admission: Admission::new(limits, &environment),
+            start_queue: StartQueue::new(budget.sql_turns.size()),
             sockets,
             running: RunningRequests::new(&config.urls),
             compressor: Compressor::new(

@@ -48,6 +48,7 @@ pub mod routing;
 mod running;
 mod serve;
 pub mod sql_request;
+pub mod start_queue;
 pub mod statistics;
 pub mod templates;
 pub mod transfer;

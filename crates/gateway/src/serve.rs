@@ -13,6 +13,7 @@ mod bounded_stream;
 mod header_timer;
 mod http2;
 mod returning_stream;
+mod voter_connection;
 mod write_timeout;
 
 use std::convert::Infallible;
@@ -51,11 +52,13 @@ use crate::http::crc::{self, Arrival};
 use crate::http::envelope;
 use crate::http::header::FORWARDED_PROTO;
 use crate::http::header::{NODE_ACCEPT_ENCODING, ZSTD};
-use crate::http::paths::{OWN, READY};
+use crate::http::paths::{self, OWN, READY};
 use crate::http::sockets::SocketPermit;
 use crate::serve::bounded_stream::{BoundedStream, Protocol};
 use crate::serve::header_timer::HeaderTimer;
 use crate::serve::returning_stream::ReturningStream;
+use crate::serve::voter_connection::VoterConnection;
+use crate::start_queue::StartQueue;
 
 /// How long to wait after a failed accept: out of file descriptors, most likely.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -68,7 +71,7 @@ const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the client of a closed WebSocket may be silent before the node stops reading from it.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are discarded at a time.
-const DISCARDED_BYTES: usize = 16 << 10;
+const DISCARDED_BYTES: usize = 4 << 10;
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// The server's timeouts.
@@ -122,7 +125,10 @@ pub async fn serve<L: Listen>(
         stopping: Arc::default(),
         streams: budget.http2_streams.clone(),
         slot: Arc::default(),
+        voter: VoterConnection::default(),
     };
+    // Handshakes have a queue of their own, so that a voter's new connection does not wait behind the requests of a crowd.
+    let handshakes = StartQueue::new(budget.sql_turns.size());
     let stopping = Arc::clone(&service.stopping);
     let farewell = async {
         stop.cancelled().await;
@@ -161,6 +167,7 @@ pub async fn serve<L: Listen>(
         let service = Service {
             tls_info: L::connection_info(&stream),
             slot: Arc::clone(&slot),
+            voter: VoterConnection::default(),
             ..service.clone()
         };
         let signals = StopSignals {
@@ -172,6 +179,7 @@ pub async fn serve<L: Listen>(
             .file_handles
             .connections
             .reserve_anyway(Holder::NODE, 1);
+        handshakes.wait().await;
         connections.spawn(async move {
             let handshake = L::handshake(&mut stream);
             if let Some(Ok(())) = signals.closing.run_until_cancelled(handshake).await {
@@ -215,6 +223,7 @@ struct Service {
     /// An HTTP/2 stream takes one of these permits, unless it is the only one of its connection.
     streams: WaitingPool,
     slot: Arc<Mutex<ConnectionState>>,
+    voter: VoterConnection,
 }
 
 /// A connection's protocol and permit. It holds either a connection permit or a socket permit.
@@ -237,6 +246,10 @@ impl Service {
     where
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
+        let is_for_consensus = paths::is_for_consensus(request.uri().path());
+        if !is_for_consensus {
+            self.voter.move_to_clients().await;
+        }
         let asks_for_readiness = matches!(request.uri().path().strip_prefix(READY), Some("" | "/"));
         let transport = self.tls_info.as_ref().map(ConnectionInfo::transport);
         if transport == Some(Transport::PlainForbidden) {
@@ -288,6 +301,9 @@ impl Service {
             }
             Arrival::Damaged(refusal) => crc::add_to_response(refusal).await,
         };
+        if is_for_consensus && response.status() == StatusCode::OK {
+            self.voter.move_to_consensus();
+        }
         if let Some(permit) = response.extensions().get::<SocketPermit>() {
             let mut slot = self.slot.lock();
             (slot.connection, slot.socket) = (None, Some(permit.clone()));
@@ -361,7 +377,9 @@ fn connection(
     Box::pin(async move {
         let (stream, returned) = ReturningStream::new(stream);
         let (slot, closing) = (Arc::clone(&service.slot), signals.closing.clone());
-        eager(serve_http(stream, service, signals, config)).await;
+        let (voter, consensus) = (service.voter.clone(), service.dispatch.consensus_runtime());
+        let served = Box::pin(serve_http(stream, service, signals, config));
+        voter.drive(served, consensus).await;
         slot.lock().protocol = Protocol::WebSocket;
         // hyper has already released the stream, unless the connection was upgraded to a WebSocket.
         let upgraded = async {

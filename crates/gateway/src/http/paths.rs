@@ -31,6 +31,19 @@ pub type NamePath = Result<Path<String>, PathRejection>;
 pub type PathParts = Result<Path<HashMap<String, String>>, PathRejection>;
 pub type DatabasePath = Result<Path<(String, String)>, PathRejection>;
 
+/// Whether voters send their votes or probes to this path.
+pub(crate) fn is_for_consensus(path: &str) -> bool {
+    matches!(path.strip_prefix(OWN), Some("raft" | "cell"))
+}
+
+/// Whether this path serves other nodes or operators, whose requests go before those of a crowd of clients.
+pub(crate) fn has_priority(path: &str) -> bool {
+    match path.strip_prefix(OWN) {
+        Some(own) => !own.starts_with("databases/") && !path.starts_with(APPS),
+        None => matches!(path, HEALTH | READY | "/metrics"),
+    }
+}
+
 /// Returns the account of a path, after checking its text.
 pub fn account(path: NamePath) -> Result<String, Failure> {
     let account = variables(path)?;

@@ -59,6 +59,7 @@ impl Sockets {
                 .budget
                 .idle_socket_bytes
                 .try_reserve(Holder::NODE, bytes)
+                .filter(|_| self.budget.admits_input(bytes))
             {
                 None => "and no memory for more",
                 Some(memory) => {

@@ -156,6 +156,7 @@ impl Connection {
             Message::Hello(token) => Box::pin(self.hello(token)).await,
             Message::Request(id, request) => {
                 self.waiting += 1;
+                let was_idle = self.working.is_empty();
                 let result = match self.hello_result.clone() {
                     None => return Err(violation("a request came before hello")),
                     Some(Err(refused)) => Some(Err(refused)),
@@ -163,6 +164,10 @@ impl Connection {
                 };
                 if let Some(result) = result {
                     self.answer(id, result);
+                }
+                // Only the first job waits, since no job of this socket advances meanwhile.
+                if was_idle && !self.working.is_empty() {
+                    self.client.gateway.start_queue.wait().await;
                 }
                 Ok(())
             }
