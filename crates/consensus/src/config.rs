@@ -148,8 +148,9 @@ impl ConsensusConfig {
             enable_pre_vote: Some(true),
             // A restarted leader must not campaign without a pre-vote: it would depose its successor.
             enable_leader_restore: Some(false),
-            // The minimum that openraft accepts: the lease plus the longest election timeout.
-            quorum_loss_probe_interval: Some(millis(self.election_max).saturating_mul(2)),
+            // With this option, a leader falls silent as soon as its lease lapses, so a brief stall would cause an election.
+            // `crate::resignation` ends a term without a majority instead.
+            quorum_loss_probe_interval: None,
             ..openraft::Config::default()
         };
         let raft = raft

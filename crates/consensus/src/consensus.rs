@@ -17,9 +17,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::confirm_leadership::Confirmations;
 use crate::disk_space::SpaceGuard;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
+use crate::lease::Lease;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::resignation::Resignations;
@@ -57,12 +59,12 @@ pub(crate) struct Inner {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) raft: Raft<Cell, MachineAdapter>,
-    /// Watches the leader and the voters. The receiver is cached because every read checks it.
+    /// Watches the leader and the voters. The receiver is cached because a sole voter checks it for every read.
     pub(crate) server: WatchReceiverOf<Cell, RaftServerMetrics<Cell>>,
     pub(crate) log: LogStore,
     pub(crate) disk: Disk,
     pub(crate) space: SpaceGuard,
-    /// The Tokio runtime for tasks that a proposal spawns. Needed because proposals come from non-Tokio threads.
+    /// The runtime on which consensus was started, and which runs all its tasks.
     pub(crate) runtime: Handle,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fence: Fence,
@@ -85,6 +87,8 @@ pub(crate) struct Inner {
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// See [`crate::ConsensusConfig::election_max`].
     pub(crate) lease: Duration,
+    pub(crate) read_lease: Arc<Lease>,
+    pub(crate) confirmations: Confirmations,
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends that were sent to other voters.
     pub(crate) sent_bytes: Counter,

@@ -54,14 +54,11 @@ pub(crate) async fn publish_leadership(
         let applied = *applied_term.borrow_and_update();
         let ended = *ended_term.borrow_and_update();
         let seen = observe(&server.borrow_watched(), applied, ended);
-        publish.send_if_modified(|current| {
-            let changed = *current != seen;
-            if changed {
-                tracing::info!(old = ?current, new = ?seen, "leadership changed");
-                *current = seen;
-            }
-            changed
-        });
+        // Take the write lock only for a change: requests read this watch, and one that is preempted would block consensus.
+        if *publish.borrow() != seen {
+            let old = publish.send_replace(seen.clone());
+            tracing::info!(?old, new = ?seen, "leadership changed");
+        }
         let core_lives = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = applied_term.changed() => changed.is_ok(),

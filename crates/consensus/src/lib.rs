@@ -57,6 +57,7 @@ mod fence;
 #[doc(hidden)]
 pub mod fuzzing;
 mod leadership;
+mod lease;
 mod lifecycle;
 mod log;
 mod member;
@@ -64,6 +65,7 @@ mod membership;
 mod metrics;
 mod offline;
 mod proposal;
+mod read_batches;
 mod repair;
 mod request_table;
 mod resignation;

@@ -14,11 +14,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::confirm_leadership::Confirmations;
 use crate::consensus::{Inner, SharedInner};
 use crate::disk_space::SpaceGuard;
 use crate::entry::interleaved_reassembly::OwnCommand;
 use crate::failure::Failure;
 use crate::leadership::publish_leadership;
+use crate::lease::{Lease, publish_lease};
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
@@ -68,6 +70,7 @@ impl Consensus {
     ) -> Result<Self, ConsensusError> {
         let raft_config = Arc::new(config.validate()?);
         let fence = Fence::default();
+        let read_lease = Arc::new(Lease::default());
         let failure = Failure::default();
         let (log, applied) = open(&config, &disk, &fence, &failure).await?;
         let (applied_term, applied_terms) = watch::channel(Term(0));
@@ -81,6 +84,7 @@ impl Consensus {
             config.applied_path(),
             disk.clone(),
             Signals {
+                lease: Arc::clone(&read_lease),
                 applied_term,
                 persists: persists.clone(),
                 own_command: own_command.clone(),
@@ -91,6 +95,7 @@ impl Consensus {
         let purge_mark = PurgeMark::default();
         let sent_bytes = Counter::default();
         let network = Network {
+            lease: Arc::clone(&read_lease),
             transport: Arc::clone(&transport),
             purge_mark: purge_mark.clone(),
             sent_bytes: sent_bytes.clone(),
@@ -115,6 +120,10 @@ impl Consensus {
         let resignations = Resignations::default();
         let ended_terms = resignations.ended.subscribe();
         let tasks = Tasks::default();
+        failure.spawn(&tasks, "publish the lease", {
+            let (lease, length) = (Arc::clone(&read_lease), config.election_max);
+            publish_lease(lease, length, raft.metrics(), stopping.clone())
+        });
         failure.spawn(&tasks, "publish the leadership", {
             let (server, metrics) = (raft.server_metrics(), raft.metrics());
             let (failure, stopping) = (failure.clone(), stopping.clone());
@@ -158,6 +167,8 @@ impl Consensus {
                 failure,
                 leadership,
                 lease: config.election_max,
+                read_lease,
+                confirmations: Confirmations::default(),
                 hold: ProposalHold::default(),
                 resignations,
                 changing: Mutex::default(),

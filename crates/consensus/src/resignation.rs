@@ -21,9 +21,9 @@ use crate::consensus::{DynInner, Inner, SharedInner};
 use crate::{Consensus, sabotage};
 
 const CHECKS_PER_LEASE: u32 = 2;
-/// A leader resigns after this many checks without a new answer from a majority. Checks are counted instead of time, so that a
-/// pause of this process does not count.
-const SILENT_CHECKS_MAX: u32 = 7 * CHECKS_PER_LEASE;
+/// A leader resigns once this many more checks have found its lease lapsed than valid. That also covers a majority that answers, but
+/// mostly too late. Checks are counted instead of time, so that a pause of this process does not count.
+const LAPSES_MAX: u32 = 3 * CHECKS_PER_LEASE;
 /// For this many leases, a node that has resigned leaves the elections to the others. It then stands again, because it may be the
 /// only voter that can win. If another leads by then, the pre-vote fails.
 const ABSTENTION_LEASES: u32 = 8;
@@ -74,13 +74,15 @@ impl Consensus {
     pub fn led_term(&self) -> Option<Term> {
         let metrics = self.inner.metrics();
         let term = Term(metrics.current_term);
-        let leads = metrics.state == ServerState::Leader && self.has_other_voters();
+        let is_alone = metrics.membership_config.voter_ids().eq([metrics.id]);
+        let leads = metrics.state == ServerState::Leader && !is_alone;
         (leads && !self.inner.resignations.has_ended(term)).then_some(term)
     }
 }
 
 impl Inner {
     async fn step_down(&self, term: Term, reason: &str) {
+        self.read_lease.withdraw(term);
         if !self.resignations.end(term) {
             return;
         }
@@ -100,26 +102,27 @@ impl Inner {
 
 /// Ends this node's term when it has lost its majority, and lets the node stand again after a resignation.
 pub(crate) async fn watch_majority(consensus: Weak<DynInner>) {
-    let (mut last_answer, mut silent_checks) = (None, 0);
+    let mut lapses = 0_u32;
     while let Some(inner) = consensus.upgrade().map(SharedInner) {
         let this = Consensus { inner };
         this.inner.end_abstention_if_due();
         if let Some(term) = this.led_term() {
-            let answered = this.inner.metrics().last_quorum_acked;
-            let answer = Some((term, answered.map(|at| at.into_inner())));
-            silent_checks = if answer == last_answer {
-                silent_checks + 1
-            } else {
-                0
+            let answered_ago = this.quorum_seen_ago().await;
+            lapses = match answered_ago.is_some_and(|ago| ago < this.inner.lease) {
+                true => lapses.saturating_sub(1),
+                false => lapses + 1,
             };
-            last_answer = answer;
             if !this.inner.fence.holds(term) {
                 // The core reports a newer term only once that is on disk, and the disk may hang.
                 this.inner.resignations.end(term);
-            } else if silent_checks >= SILENT_CHECKS_MAX && !sabotage::ignores_lease() {
+            } else if lapses >= LAPSES_MAX && !sabotage::ignores_lease() {
                 // The node need not abstain: it cannot win before it reaches a majority again.
-                this.inner.step_down(term, "no majority answers it").await;
+                this.inner
+                    .step_down(term, "no majority answers it in time")
+                    .await;
             }
+        } else {
+            lapses = 0;
         }
         let pause = this.inner.lease / CHECKS_PER_LEASE;
         drop(this);

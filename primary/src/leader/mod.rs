@@ -161,6 +161,9 @@ impl Leader<'_> {
 
     /// Like [`Self::confirm_by_quorum`], but relies on the lease while that is valid.
     async fn confirm_by_lease(&self, deadline: Deadline) -> bool {
+        if self.consensus.leased_term() == Some(self.term) {
+            return true;
+        }
         let confirmed = self.consensus.confirm_by_lease(deadline.remaining());
         self.is_confirmed(Box::pin(confirmed).await)
     }

@@ -76,8 +76,12 @@ pub enum MembershipError {
 }
 
 impl Consensus {
-    /// Whether the cell has other voters.
+    /// Whether the cell has other voters. It stays true for a moment after the last of them has left.
     pub fn has_other_voters(&self) -> bool {
+        // A late "no" would let a read skip the lease. So a sole voter takes the lock: it cannot be deposed for late heartbeats.
+        if self.inner.read_lease.had_other_voters() {
+            return true;
+        }
         let server = self.inner.server.borrow_watched();
         // Avoid `voter_ids`, which allocates: every read calls this function.
         let configs = server.membership_config.membership().get_joint_config();

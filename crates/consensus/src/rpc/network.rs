@@ -22,11 +22,12 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Backoff;
-use tidemark_protocol::NodeId;
+use tidemark_protocol::{NodeId, Term};
 use tokio::time::{sleep, timeout};
 
 use super::append_pipeline::AppendPipeline;
 use super::message::{Request, Response};
+use crate::lease::Lease;
 use crate::log::purge_mark::PurgeMark;
 use crate::state_machine::snapshot_receiver::InstallStatus;
 use crate::types::{Cell, CellSnapshot, CellVote, SnapshotContent};
@@ -46,6 +47,7 @@ type Appends<'a> = BoxStream<'a, Result<AppendResult<Cell>, RPCError<Cell>>>;
 /// Makes a client per peer.
 #[derive(Clone)]
 pub(crate) struct Network {
+    pub(crate) lease: Arc<Lease>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends to all peers.
@@ -56,6 +58,7 @@ pub(crate) struct Network {
 #[derive(derive_more::Debug)]
 #[debug("Peer({node} at {})", member.address)]
 pub(crate) struct Peer {
+    pub(crate) lease: Arc<Lease>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) node: NodeId,
     pub(crate) member: Member,
@@ -114,6 +117,7 @@ impl RaftNetworkFactory<Cell> for Network {
     async fn new_client(&mut self, target: u64, member: &Member) -> Peer {
         let transport = self.transport.clone();
         Peer {
+            lease: Arc::clone(&self.lease),
             transport,
             node: NodeId(target),
             member: member.clone(),
@@ -148,6 +152,11 @@ impl RaftNetworkV2<Cell> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Cell>> + OptionalSend + Unpin + 'static,
     {
+        let lease = Arc::clone(&self.lease);
+        let input = input.map(move |append: AppendEntriesRequest<Cell>| {
+            lease.note_committed(append.leader_commit);
+            append
+        });
         let answers = AppendPipeline::new(self, input).answers();
         let answers: Appends<'s> = Box::pin(answers);
         Box::pin(std::future::ready(Ok(answers)))
@@ -176,6 +185,9 @@ impl RaftNetworkV2<Cell> for Peer {
         request: TransferLeaderRequest<Cell>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Cell>, RPCError<Cell>> {
+        // This message releases the peer from the lease.
+        let term = Term(request.from_leader().leader_id.term);
+        self.lease.withdraw(term);
         match self.ask(&Request::Transfer(request), &option).await? {
             Response::Transfer { accepted: true } => Ok(Ok(())),
             Response::Transfer { accepted: false } => {

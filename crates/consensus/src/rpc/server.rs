@@ -121,14 +121,17 @@ async fn appends(
             let accepted = upgrade
                 .max_message_size(MESSAGE_BYTES_MAX)
                 .max_frame_size(MESSAGE_BYTES_MAX)
-                .on_upgrade(move |socket| {
-                    eager(async move {
+                .on_upgrade(move |socket| async move {
+                    let runtime = consensus.inner.runtime.clone();
+                    let served = async move {
                         tokio::select! {
                             () = append_socket::serve(consensus, socket) => {}
                             // The connection's secret is no longer accepted. The leader reconnects with the current one.
                             () = admitted.revoked() => {}
                         }
-                    })
+                    };
+                    // An eager task belongs to the runtime in which it is created.
+                    runtime.spawn(async { eager(served).await });
                 });
             ([DELTAS_HEADER], accepted).into_response()
         }

@@ -31,6 +31,7 @@ use crate::entry::Proposal;
 use crate::entry::interleaved_reassembly::{InterleavedReassembly, OwnCommand};
 use crate::entry::reassembly::{Complete, Reassembled, Reassembly};
 use crate::failure::{Failure, describe};
+use crate::lease::Lease;
 use crate::log::store::LogStore;
 use crate::types::{
     Cell, CellEntry, CellSnapshot, LogId, SnapshotContent, SnapshotMeta, StoredMembership,
@@ -67,6 +68,7 @@ pub(crate) struct MachineAdapter {
 /// The state that the adapter shares with `Consensus`.
 #[derive(Clone, Default)]
 pub(crate) struct Signals {
+    pub(crate) lease: Arc<Lease>,
     /// The term of the last applied entry.
     pub(crate) applied_term: watch::Sender<Term>,
     pub(crate) persists: watch::Sender<PersistProgress>,
@@ -229,6 +231,7 @@ impl MachineAdapter {
     }
 
     fn note_applied(&mut self, applied: Option<LogId>) {
+        self.signals.lease.note_applied(applied);
         self.applied = applied;
         if let Some(LogId { leader_id, .. }) = applied {
             let term = Term(leader_id.term);
@@ -345,6 +348,7 @@ impl RaftStateMachine<Cell> for MachineAdapter {
             let (entry, responder) =
                 next.inspect_err(|e| self.signals.failure.set("read the log", e))?;
             let log_id = entry.log_id;
+            self.signals.lease.note_committed(Some(log_id));
             let term = Term(log_id.leader_id.term);
             self.interleaved.observe(term);
             match entry.payload {

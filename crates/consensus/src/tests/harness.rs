@@ -35,6 +35,8 @@ pub(super) struct Recorded {
     pub(super) applied: Mutex<Vec<Committed>>,
     pub(super) persists: Mutex<u64>,
     pub(super) fail: Mutex<bool>,
+    /// Applying waits while this is true.
+    pub(super) hold_apply: watch::Sender<bool>,
     pub(super) fail_persist: Mutex<bool>,
     /// Persists wait while this is true.
     pub(super) hold_persist: watch::Sender<bool>,
@@ -64,6 +66,8 @@ impl Machine for Recorder {
         if *self.0.fail.lock() {
             return Err(MachineError::new("apply transaction", "told to fail"));
         }
+        let mut held = self.0.hold_apply.subscribe();
+        held.wait_for(|held| !held).await.unwrap();
         self.0.applied.lock().extend(entries);
         Ok(())
     }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::IOFlushed;
 use parking_lot::MutexGuard;
-use tidemark_host::{SlowDisk, eager};
+use tidemark_host::{ConsensusRuntime, SlowDisk, eager};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -68,9 +68,8 @@ impl Shared {
         }
         let (shared, runtime) = (Arc::clone(self), Handle::try_current().ok());
         let thread = std::thread::Builder::new().name("log".to_owned());
-        thread
-            .spawn(move || shared.flush_loop(runtime.as_ref()))
-            .map(drop)
+        let body = ConsensusRuntime::inherit(move || shared.flush_loop(runtime.as_ref()));
+        thread.spawn(body).map(drop)
     }
 
     /// Requests a flush.
