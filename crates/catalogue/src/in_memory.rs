@@ -45,6 +45,7 @@ struct CellMetadata {
     changes: Option<u64>,
     erasures: u64,
     clock_steps: Vec<ClockStep>,
+    are_members_upgraded: bool,
     cells: Option<Arc<Cells>>,
     /// The expiry of each revoked token, by token id.
     revoked: BTreeMap<String, Option<u64>>,
@@ -289,6 +290,11 @@ impl Catalogue {
     /// The region of the cell's first leader.
     pub fn primary_region(&self) -> &Region {
         &self.meta.primary_region
+    }
+
+    /// Whether a leader has recorded that all members run 0.4.0 or later.
+    pub fn are_members_upgraded(&self) -> bool {
+        self.meta.are_members_upgraded
     }
 
     /// Returns the recorded clock jumps of the cell's leaders.

@@ -45,6 +45,8 @@ pub const ATTRIBUTES: &str = "attributes/";
 pub const ERASURES: &str = "erasures";
 /// Setting prefix for a member's region, followed by the member's incarnation.
 pub const REGION: &str = "region/";
+/// Setting: 1 if all members run 0.4.0 or later, as far as the leader knows. Older releases ignore it.
+pub const MEMBERS_UPGRADED: &str = "members_upgraded";
 /// Setting prefix for a [`ClockStep`] as JSON.
 pub const CLOCK_STEP: &str = "clock_step/";
 /// Setting: the number of this cell, as an integer. A cluster of one cell has none.
@@ -112,6 +114,13 @@ pub(crate) fn require(query: &str, parameter: Value) -> Statement {
 pub fn is_unmet(failure: &Failure) -> bool {
     let text = "NOT NULL constraint failed: settings.key";
     failure.message.starts_with(text)
+}
+
+pub fn set_members_upgraded(are_upgraded: bool) -> Statement {
+    statement(
+        SET_SETTING,
+        [text(MEMBERS_UPGRADED), Value::Integer(are_upgraded.into())],
+    )
 }
 
 pub fn set_cell(entry: &CellEntry) -> Statement {

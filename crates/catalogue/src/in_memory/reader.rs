@@ -17,8 +17,8 @@ use crate::databases::{bad_row, entry};
 use crate::epoch_ends::EpochEnds;
 use crate::members::member;
 use crate::settings::{
-    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, FormerIdentity, ORIGIN,
-    OWN_CELL, PRIMARY_REGION, REGION, REVOKED,
+    BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, FormerIdentity,
+    MEMBERS_UPGRADED, ORIGIN, OWN_CELL, PRIMARY_REGION, REGION, REVOKED,
 };
 use crate::sql::{as_number, as_text};
 
@@ -132,6 +132,7 @@ impl Catalogue {
             changes: None,
             erasures: 0,
             clock_steps: Vec::new(),
+            are_members_upgraded: false,
             cells: None,
             revoked: BTreeMap::new(),
             embedded: BTreeMap::new(),
@@ -204,6 +205,7 @@ fn parse_meta(
             .iter()
             .filter_map(|row| parse_clock_step(row))
             .collect(),
+        are_members_upgraded: matches!(find(MEMBERS_UPGRADED), Some(Value::Integer(1))),
         cells: find(OWN_CELL)
             .map(|own| parse_cells(own, settings))
             .transpose()?,
