@@ -103,6 +103,11 @@ impl Primary {
         })
     }
 
+    /// Whether this voter's catalogue records that all members run 0.4.0 or later.
+    pub fn is_upgrade_recorded(&self) -> bool {
+        self.membership.is_upgrade_recorded()
+    }
+
     async fn assemble(
         config: Arc<PrimaryConfig>,
         mut environment: Environment,
@@ -152,7 +157,9 @@ impl Primary {
         let connector = Arc::clone(&environment.connector);
         let transport = HttpTransport::new(&config.cluster_secret, config.via.clone(), connector);
         let votes = transport.client();
-        let consensus = Consensus::start(group, disk, Arc::new(transport), machine).await?;
+        let starting = Consensus::start(group, disk, Arc::new(transport), machine);
+        let started = environment.consensus_runtime.run(starting).await;
+        let consensus = started.expect("the runtime outlives its node")?;
         registry.register_collector(Box::new(ConsensusCollector(consensus.clone())));
         let set = context.consensus.set(consensus.clone());
         set.expect("it is only set here");

@@ -37,6 +37,7 @@ impl LeaderResources {
         self.membership.note_older_members();
         let resources = self;
         Leader { resources, term }.prepare().await?;
+        self.membership.note_recorded_upgrade();
         self.membership.record_clock_steps(term).await;
         self.tracker.serving.send_if_modified(|serving| {
             let begins = !self.membership.is_retiring() && self.cluster.check_in_cluster().is_ok();
@@ -101,6 +102,7 @@ impl Leader<'_> {
         ];
         statements.push(replicas::declare_complete(Epoch::FIRST));
         statements.extend(self.membership.record_first_members().await);
+        statements.extend(self.membership.upgrade_to_record());
         statements.extend(of_cells);
         self.commit_to_catalogue(statements).await
     }

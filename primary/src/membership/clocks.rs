@@ -7,7 +7,6 @@
 //! time it used. So it commits an [open step](ClockStep::open) before it serves, and the first leader with a reliable time closes that.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidemark_catalogue::settings;
@@ -32,13 +31,6 @@ impl Membership {
         let votes = |node| members.iter().any(|it| it.voter && it.node == node);
         let is_voter = votes(self.config.node);
         let voters = members.iter().filter(|it| it.voter).count();
-        if !answers.is_empty() {
-            let has_older = answers
-                .iter()
-                .any(|(it, _)| votes(it.node) && it.clock.is_none());
-            self.has_voter_without_clock
-                .store(has_older, Ordering::Relaxed);
-        }
         let mut samples = Vec::new();
         for (answer, answered_ms) in answers.iter().filter(|(it, _)| !is_voter || votes(it.node)) {
             let Some(reading) = answer.clock.clone() else {
@@ -119,8 +111,7 @@ impl Membership {
             return;
         };
         // Read the clock's status before its steps. If the time has just been confirmed, the steps then include its correction.
-        let awaits_confirmation =
-            !self.clock.is_confirmed() && !self.has_voter_without_clock.load(Ordering::Relaxed);
+        let awaits_confirmation = !self.clock.is_confirmed() && !self.has_older_voter();
         let (is_in_doubt, now_ms) = (self.clock.is_in_doubt(), self.clock.unix_ms());
         let mut steps = self.clock.unrecorded_steps(&recorded);
         let mut statements = Vec::new();

@@ -56,6 +56,7 @@ impl Membership {
                 if let Err(error) = self.record_regions(term).await {
                     tracing::warn!(%error, "the members' regions are not on record yet");
                 }
+                self.record_upgrade(term).await;
                 self.warn_of_members_outside(&mut warned);
             } else {
                 self.purge_log_for_learners(&mut purged_for).await;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidemark_host::budget::Budget;
 use tidemark_protocol::NodeId;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::Membership;
 use super::probes::PROBE_TIMEOUT;
@@ -13,6 +14,8 @@ use crate::leader_tracker::timeouts_factor;
 
 /// The time between two checks of the links. A check sends nothing while all links are sound.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// This node is overloaded if a task waits this long to run. A probe on a new connection waits several times within its timeout.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 impl Membership {
     pub(super) async fn watch_links(self: Arc<Self>) {
@@ -20,8 +23,16 @@ impl Membership {
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let within = PROBE_TIMEOUT * timeouts_factor();
         let mut reported = Vec::new();
+        let budget = &self.databases.context.environment.budget;
         loop {
             checks.tick().await;
+            // An empty task shows how long the clients' runtime makes a new connection wait.
+            let is_late = timeout(QUEUE_DELAY_MAX, self.clients_runtime.spawn(async {}))
+                .await
+                .is_err();
+            if is_late || is_near_connection_limit(budget) {
+                self.links.lock().note_overload(Instant::now());
+            }
             let term = self.consensus.led_term();
             let appended = term.and_then(|_| self.consensus.metrics().appended);
             let (mut members, now) = (self.consensus.members().members, Instant::now());
@@ -47,6 +58,12 @@ impl Membership {
         self.links.lock().broken()
     }
 
+    /// The voter to name in a transfer that may go to any. See [`super::links::Links::successor`].
+    pub(super) fn successor(&self) -> Option<NodeId> {
+        let members = self.consensus.members().members;
+        self.links.lock().successor(&members)
+    }
+
     /// Logs how the broken links differ from those `before`, and returns them.
     fn report_broken_links(&self, before: &[(NodeId, NodeId)]) -> Vec<(NodeId, NodeId)> {
         let broken = self.broken_links();
@@ -61,4 +78,11 @@ impl Membership {
         gauge.set(i64::try_from(own.count()).unwrap_or(i64::MAX));
         broken
     }
+}
+
+/// Whether at most an eighth of the permits for connections, or of the file handles, is left. The margin is for a node at its limit
+/// that has just closed some connections.
+fn is_near_connection_limit(budget: &Budget) -> bool {
+    let (permits, handles) = (&budget.connections, &budget.file_handles);
+    permits.used() >= permits.size() - permits.size() / 8 || handles.left() <= handles.limit / 8
 }

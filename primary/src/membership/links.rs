@@ -3,6 +3,9 @@
 //! Heartbeats are small, and use connections that the leader has opened. So they pass links that carry no entries, or no forwarded
 //! requests. Probes reveal both: every member sends them, and the leader pads those to a follower whose log does not advance. A probe
 //! needs no flush, so a slow or full disk is not taken for a broken link.
+//!
+//! Load makes probes fail too. So failed probes count against the leader only if nothing else explained them for all of
+//! [`BROKEN_AFTER`]: a follower's probes while the leader was not overloaded, and the leader's while the follower's log stood still.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +35,8 @@ pub(super) struct Links {
     /// The leader's last entry at the previous check.
     appended: Option<LogIndex>,
     resigned_at: Option<Instant>,
+    /// When this node was last too busy to accept a connection in time.
+    overloaded_at: Option<Instant>,
 }
 
 /// The link to one other member.
@@ -45,8 +50,8 @@ struct Link {
     /// Since when the member answers this leader's heartbeats.
     follows_since: Option<Instant>,
     matched: Option<LogIndex>,
-    /// The member lacks entries, and has acknowledged none since the previous check.
-    is_stuck: bool,
+    /// Since when the member lacks entries and acknowledges none.
+    stuck_since: Option<Instant>,
 }
 
 impl Links {
@@ -57,6 +62,7 @@ impl Links {
             others: BTreeMap::new(),
             appended: None,
             resigned_at: None,
+            overloaded_at: None,
         }
     }
 
@@ -76,7 +82,8 @@ impl Links {
             let follows = appended.is_some() && member.silent.is_some_and(|it| it < silent_after);
             link.is_voter = member.voter;
             link.follows_since = follows.then_some(link.follows_since.unwrap_or(now));
-            link.is_stuck = follows && member.matched < had && member.matched == link.matched;
+            let is_stuck = follows && member.matched < had && member.matched == link.matched;
+            link.stuck_since = is_stuck.then_some(link.stuck_since.unwrap_or(now));
             link.matched = member.matched;
         }
     }
@@ -95,13 +102,19 @@ impl Links {
         link.report.failing.clear();
     }
 
+    pub(super) fn note_overload(&mut self, now: Instant) {
+        self.overloaded_at = Some(now);
+    }
+
     pub(super) fn note_resignation(&mut self, now: Instant) {
         self.resigned_at = Some(now);
     }
 
     /// Whether the member answers this leader's heartbeats, but acknowledges none of the entries that it lacks.
     pub(super) fn is_stuck(&self, node: NodeId) -> bool {
-        self.others.get(&node).is_some_and(|link| link.is_stuck)
+        self.others
+            .get(&node)
+            .is_some_and(|link| link.stuck_since.is_some())
     }
 
     /// Whether the link to this member may be broken, in either direction.
@@ -134,24 +147,40 @@ impl Links {
         !has_resigned && self.broken().iter().all(|(_, to)| *to != node)
     }
 
+    /// Returns the most advanced voter that follows and may lead. Returns `None`, which leaves the choice to consensus, if there is
+    /// none or if all voters may lead.
+    pub(super) fn successor(&self, members: &[MemberStatus]) -> Option<NodeId> {
+        let voters = || members.iter().filter(|it| it.voter && it.node != self.node);
+        if voters().all(|it| self.may_lead(it.node)) {
+            return None;
+        }
+        voters()
+            .filter(|it| it.silent.is_some_and(|it| it < SILENT_AFTER * self.factor))
+            .filter(|it| self.may_lead(it.node) && !self.is_stuck(it.node))
+            .max_by_key(|it| it.matched)
+            .map(|it| it.node)
+    }
+
     /// Whether broken links leave this leader without a majority, while enough voters are alive to elect another.
     pub(super) fn should_resign(&self, now: Instant) -> bool {
         let voters = Vec::from_iter(self.others.iter().filter(|(_, link)| link.is_voter));
         let is_majority = |count: usize| count * 2 > voters.len() + 1;
         let broken = self.broken();
         let reaches = |from: NodeId, to: NodeId| !broken.contains(&(from, to));
+        let has_lasted = |since: Instant| now.duration_since(since) >= BROKEN_AFTER * self.factor;
+        let accepts = self.overloaded_at.is_none_or(has_lasted);
         let (mut alive, mut sound) = (0, 1);
         for &(&node, link) in &voters {
             let Some(since) = link.follows_since else {
                 continue;
             };
-            let gets_no_entries = link.is_stuck && !reaches(self.node, node);
+            let gets_no_entries =
+                link.stuck_since.is_some_and(has_lasted) && !reaches(self.node, node);
             // A voter that reaches no majority would do no better with another leader.
             let reached = voters.iter().filter(|it| reaches(node, *it.0)).count();
-            let cannot_forward = !reaches(node, self.node) && is_majority(reached);
+            let cannot_forward = accepts && !reaches(node, self.node) && is_majority(reached);
             // Probes that failed while heartbeats failed too, as in a partition that has just healed, prove nothing.
-            let is_proven = now.duration_since(since) >= BROKEN_AFTER * self.factor;
-            let is_lost = is_proven && (gets_no_entries || cannot_forward);
+            let is_lost = has_lasted(since) && (gets_no_entries || cannot_forward);
             alive += 1;
             sound += usize::from(!is_lost);
         }

@@ -29,6 +29,7 @@ mod own_removal;
 mod peers;
 mod preferred_region;
 mod probes;
+mod releases;
 mod routes;
 mod shutdown;
 mod status;
@@ -43,6 +44,7 @@ use tidemark_net::PeerClient;
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::CellVoter;
 use tidemark_protocol::clock::ClockStep;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock, watch};
 
 use self::links::Links;
@@ -71,14 +73,14 @@ pub(crate) struct Membership {
     stored_clock: Mutex<ClockState>,
     /// The open step that this process has written to the catalogue, if it has led before its time was confirmed.
     open_clock_step: Mutex<Option<ClockStep>>,
-    /// Whether a voter runs a release before 0.4.0, which reports no clock. This voter's time may then never be confirmed.
-    has_voter_without_clock: AtomicBool,
     peers: Peers,
     /// Held while the membership changes.
     change: Mutex<()>,
     /// The last answers of the other members to this node's probes.
     probed: parking_lot::Mutex<BTreeMap<NodeId, MemberReport>>,
     links: parking_lot::Mutex<Links>,
+    /// The runtime that accepts connections and serves clients.
+    clients_runtime: Handle,
     /// Shared while a database with a jurisdiction is created. Exclusive while a member's region is checked and recorded.
     placement: RwLock<()>,
     /// The reason why this node cannot be part of its cell, once there is one.
@@ -97,8 +99,9 @@ impl Membership {
         votes: PeerClient,
     ) -> Arc<Self> {
         Arc::new(Self {
-            peers: Peers::new(&config, &environment.connector, votes),
+            peers: Peers::new(&config, environment, votes),
             links: parking_lot::Mutex::new(Links::new(config.node, timeouts_factor())),
+            clients_runtime: Handle::current(),
             config,
             consensus: catalogue.tracker.consensus.clone(),
             tracker: Arc::clone(&catalogue.tracker),
@@ -107,7 +110,6 @@ impl Membership {
             clock,
             stored_clock: Mutex::default(),
             open_clock_step: Mutex::default(),
-            has_voter_without_clock: AtomicBool::default(),
             change: Mutex::default(),
             probed: parking_lot::Mutex::default(),
             placement: RwLock::default(),
@@ -145,7 +147,8 @@ impl Membership {
         tasks.spawn("watch the members' regions", this().watch_regions());
         tasks.spawn("lead in the wanted region", this().enforce_leader_region());
         tasks.spawn("watch the voters' disks", this().watch_disks());
-        tasks.spawn("watch the members' links", this().watch_links());
+        let runtime = &self.databases.context.environment.consensus_runtime;
+        tasks.spawn_on(runtime, "watch the members' links", this().watch_links());
         tasks.spawn("keep the time on record", this().persist_clock_loop());
         let this = this();
         tasks.spawn("enter the cell and watch for removal", async move {

@@ -3,12 +3,11 @@
 //! Requests and answers carry a CRC, because a damaged URL or incarnation would stay in the membership.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
-use tidemark_host::Connector;
+use tidemark_host::{ConsensusRuntime, Environment};
 use tidemark_net::{PeerClient, PeerHttpError, PeerRequest};
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
@@ -39,6 +38,8 @@ pub(super) struct Peers {
     client: PeerClient,
     /// The client with pooled connections, which it shares with Raft's vote requests.
     pooled: PeerClient,
+    /// Runs the probes, and thereby the pooled connections that they open.
+    runtime: ConsensusRuntime,
     via: HashMap<NodeId, String>,
 }
 
@@ -60,15 +61,16 @@ pub(super) enum PeerError {
 impl Peers {
     pub(super) fn new(
         config: &PrimaryConfig,
-        connector: &Arc<dyn Connector>,
+        environment: &Environment,
         pooled: PeerClient,
     ) -> Self {
         // Pool no connections: this client is rarely used, so the peer would have closed most of them.
-        let client = PeerClient::new(&config.cluster_secret, connector, 0);
+        let client = PeerClient::new(&config.cluster_secret, &environment.connector, 0);
         let via = config.via.clone();
         Self {
             client,
             pooled,
+            runtime: environment.consensus_runtime.clone(),
             via,
         }
     }
@@ -96,7 +98,7 @@ impl Peers {
         if is_padded {
             request = request.header(PADDING_HEADER, "X".repeat(PADDING_BYTES));
         }
-        tokio::spawn(async move {
+        self.runtime.spawn(async move {
             match request
                 .with_crc()
                 .call(LATE_PROBE_TIMEOUT, ANSWER_BYTES_MAX)
@@ -158,5 +160,59 @@ impl PeerError {
     /// Whether the other node does not accept this one as a node of its cluster.
     pub(super) fn is_unauthenticated(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code == CellRefusalCode::Unauthenticated)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tidemark_host::{Address, Connecting, Connector, Io};
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, duplex};
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::membership::probes::PROBE_TIMEOUT;
+
+    /// A node that accepts only one connection, and refuses each request after twice the timeout of a probe.
+    struct Overloaded(AtomicBool);
+
+    impl Connector for Overloaded {
+        fn connect<'a>(&'a self, _to: &'a Address) -> Connecting<'a> {
+            if self.0.swap(true, Ordering::Relaxed) {
+                return Box::pin(std::future::pending());
+            }
+            let (here, there) = duplex(4096);
+            tokio::spawn(async move {
+                let mut lines = BufReader::new(there).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    if line.is_empty() {
+                        sleep(PROBE_TIMEOUT * 2).await;
+                        let answer = b"HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n";
+                        let _ = lines.get_mut().write_all(answer).await;
+                    }
+                }
+            });
+            Box::pin(async move { Ok(Box::new(here) as Box<dyn Io>) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_probe_keeps_its_connection_for_the_next_one() {
+        let connector: Arc<dyn Connector> = Arc::new(Overloaded(AtomicBool::new(false)));
+        let secret = tidemark_net::ClusterSecret::default();
+        let client = PeerClient::new(&secret, &connector, 1);
+        let peers = Peers {
+            pooled: client.clone(),
+            client,
+            runtime: ConsensusRuntime::default(),
+            via: HashMap::new(),
+        };
+        let probe = || peers.probe("http://voter", false);
+        assert!(timeout(PROBE_TIMEOUT, probe()).await.is_err());
+        sleep(PROBE_TIMEOUT * 2).await;
+        let answer = probe().await;
+        assert!(matches!(answer, Ok(Ok(None))), "{answer:?}");
     }
 }

@@ -16,6 +16,7 @@ use tidemark_protocol::{NodeId, Term};
 use tokio::time::{Instant, sleep};
 
 use super::Membership;
+use super::links::Links;
 
 /// The time between two checks of the voters. A voter that is silent for as long does not keep up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -74,8 +75,7 @@ impl Membership {
                 .find(|member| member.node == self.config.node)?;
             let fit = members
                 .iter()
-                .filter(|member| is_preferred(leader, member) && keeps_up(member, had))
-                .filter(|member| self.links.lock().may_lead(member.node));
+                .filter(|member| is_fit(leader, member, had, &self.links.lock()));
             let since = |node: NodeId| {
                 kept_up_since
                     .get(&node)
@@ -91,6 +91,11 @@ impl Membership {
             kept_up_since = now;
         }
     }
+}
+
+/// Whether `voter` is preferred to `leader`, has the entry `had`, and may lead.
+fn is_fit(leader: &CellMember, voter: &CellMember, had: Option<u64>, links: &Links) -> bool {
+    is_preferred(leader, voter) && keeps_up(voter, had) && links.may_lead(voter.node)
 }
 
 /// Whether `voter` should lead instead of `leader`: the `leader_region_line` of one names the voter's region, and neither names another.
@@ -169,5 +174,16 @@ mod tests {
             ..voter
         };
         assert!(!keeps_up(&silent, Some(7)));
+    }
+
+    #[test]
+    fn leadership_does_not_return_to_a_preferred_voter_that_has_just_resigned() {
+        let (leader, other) = (voter("WNAM", Some("ENAM")), voter("ENAM", None));
+        let (mut links, mut its_links) = (Links::new(NodeId(2), 1), Links::new(other.node, 1));
+        assert!(is_fit(&leader, &other, Some(7), &links));
+        let now = Instant::now();
+        its_links.note_resignation(now);
+        links.note_answer(other.node, its_links.report(now));
+        assert!(!is_fit(&leader, &other, Some(7), &links));
     }
 }

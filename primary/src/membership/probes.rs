@@ -4,7 +4,6 @@
 //! these open. The answers stay in memory; [`super::jurisdictions`] records the regions in the catalogue.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -30,7 +29,7 @@ pub(crate) struct MemberReport {
     lead_in: Option<Region>,
     backup: Option<bool>,
     /// Whether the member runs a release before 0.4.0.
-    is_older: bool,
+    pub(super) is_older: bool,
     /// The round-trip times that the member measured to its peers.
     its_round_trips: Vec<RoundTrip>,
     /// The round-trip times that this node measured to the member, the newest last.
@@ -53,21 +52,6 @@ impl Membership {
         self.compare_clocks(asked_ms, &answers);
         self.note_older_members();
         answers.into_iter().map(|(answer, _)| answer).collect()
-    }
-
-    /// Tells the databases whether a member runs a release before 0.4.0. While that is unknown, the last verdict stands.
-    pub(crate) fn note_older_members(&self) {
-        let (members, own) = (self.consensus.members().members, self.config.node);
-        let probed = self.probed.lock();
-        let has_older = probed.values().any(|report| report.is_older);
-        let knows_all = members.iter().any(|it| it.node == own)
-            && members
-                .iter()
-                .all(|it| it.node == own || probed.contains_key(&it.node));
-        if has_older || knows_all {
-            let verdict = &self.config.databases.engine.has_older_writers;
-            verdict.store(has_older, Ordering::Relaxed);
-        }
     }
 
     /// Asks one member, and records its answer or that none came in time.

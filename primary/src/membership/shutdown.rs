@@ -3,7 +3,8 @@
 //! 1. The leader admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
 //!    Replicas are disconnected at once.
 //! 2. The admitted requests get their answers.
-//! 3. The voter that has the longest Raft log starts an election at once, without an election timeout.
+//! 3. The voter that has the longest Raft log starts an election at once, without an election timeout. A voter that
+//!    others do not reach, or that has just resigned, is the last choice.
 //!
 //! Each step has a deadline. If no voter takes over in time, the process still stops, and the others hold an election.
 
@@ -41,7 +42,11 @@ impl Membership {
         if timeout(DRAIN_TIMEOUT, self.drain_writes()).await.is_err() {
             tracing::warn!("writes are in flight still: their clients may learn of no outcome");
         }
-        match self.consensus.transfer(None, TRANSFER_TIMEOUT).await {
+        match self
+            .consensus
+            .transfer(self.successor(), TRANSFER_TIMEOUT)
+            .await
+        {
             Ok(leader) => {
                 let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::info!(leader = %leader.node, took_ms, "leadership handed over");
@@ -52,7 +57,11 @@ impl Membership {
 
     /// Hands over at once, because this node was elected while it is stopping.
     pub(crate) async fn decline_leadership(&self) {
-        if let Err(error) = self.consensus.transfer(None, TRANSFER_TIMEOUT).await {
+        if let Err(error) = self
+            .consensus
+            .transfer(self.successor(), TRANSFER_TIMEOUT)
+            .await
+        {
             tracing::warn!(%error, "leadership was not handed over");
         }
     }

@@ -177,6 +177,18 @@ impl DiskAccounting {
             true => URGENT_MARGINS,
             false => HANDOVER_MARGINS,
         };
+        self.choose_leader(followers, majority, own, margins, may_lead)
+    }
+
+    /// Decides for [`Self::better_leader`]. A follower that may not lead still counts toward the majority.
+    fn choose_leader(
+        &self,
+        followers: Vec<Report>,
+        majority: usize,
+        own: Space,
+        margins: u64,
+        may_lead: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let with_plenty = self.with_free_space(followers, margins * own.margin());
         let is_better = own.free_for_growth() < own.margin() && with_plenty.len() >= majority;
         let best = with_plenty.iter().find(|it| may_lead(it.node))?;
@@ -374,6 +386,26 @@ mod tests {
         assert_eq!(have_plenty(), 1);
         room.admitted.store(30 << 20, Relaxed);
         assert_eq!(have_plenty(), 0);
+    }
+
+    #[test]
+    fn a_full_leader_hands_over_to_the_best_follower_that_may_lead() {
+        let space = |free| Space {
+            free,
+            reserved: 10 << 20,
+            all: 400 << 20,
+        };
+        let room = DiskAccounting::new(NodeId(1), Counter::default());
+        room.begin_probe(NodeId(2))(Some(room_of(space(300 << 20))));
+        room.begin_probe(NodeId(3))(Some(room_of(space(200 << 20))));
+        let chosen = |unfit: &[u64]| {
+            let followers = room.reports.lock().values().copied().collect();
+            let may_lead = |node: NodeId| !unfit.contains(&node.0);
+            room.choose_leader(followers, 2, space(0), HANDOVER_MARGINS, may_lead)
+        };
+        assert_eq!(chosen(&[]), Some(NodeId(2)));
+        assert_eq!(chosen(&[2]), Some(NodeId(3)));
+        assert_eq!(chosen(&[2, 3]), None);
     }
 
     /// The leader must not fill the only follower that can commit, by counting on one with too little space to catch up.

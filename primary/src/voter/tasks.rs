@@ -21,7 +21,8 @@ impl Primary {
     pub(super) fn spawn_tasks(self: &Arc<Self>) {
         let (tasks, config, this) = (&self.tasks, &self.config, || Arc::clone(self));
         let voter = this();
-        tasks.spawn("follow the contact with a majority", async move {
+        let runtime = &self.context.environment.consensus_runtime;
+        tasks.spawn_on(runtime, "follow the contact with a majority", async move {
             let contact = &voter.tracker.contact;
             contact.follow(&voter.consensus, &voter.stop).await;
         });

@@ -18,6 +18,7 @@ mod interactive;
 mod large;
 mod layers;
 mod regions;
+mod releases;
 mod repair;
 mod requests;
 mod resignation;

@@ -15,6 +15,8 @@ enum Follower {
     SlowDisk,
     /// It acknowledges entries, and answers probes too late.
     Busy,
+    /// Like `Busy`, but it acknowledges entries only every third second.
+    Halting,
     /// Only heartbeats reach it.
     SmallPackets,
     /// It reports that it has not reached these nodes for a minute.
@@ -24,7 +26,13 @@ use Follower::*;
 
 /// Returns the seconds of the first minute at which the leader resigns, if it is elected again each time.
 fn resignations(followers: &[Follower]) -> Vec<u32> {
+    resignations_after_overload(0, followers)
+}
+
+/// Like [`resignations`], for a leader that is overloaded for the first `seconds`.
+fn resignations_after_overload(seconds: u32, followers: &[Follower]) -> Vec<u32> {
     let (mut links, begun) = (Links::new(NodeId(1), 1), Instant::now());
+    links.note_progress(&[], Some(LogIndex(0)), begun);
     let mut found = Vec::new();
     for second in 1..60_u32 {
         let (now, appended) = (begun + SECOND * second, LogIndex(second.into()));
@@ -39,7 +47,7 @@ fn resignations(followers: &[Follower]) -> Vec<u32> {
                 }));
             }
             match follower {
-                Down | Busy | SmallPackets => links.note_failure(node, now - SECOND, now),
+                Down | Busy | Halting | SmallPackets => links.note_failure(node, now - SECOND, now),
                 Sound | SlowDisk | Misses(_) => links.note_answer(node, report),
             }
             members.push(MemberStatus {
@@ -47,11 +55,18 @@ fn resignations(followers: &[Follower]) -> Vec<u32> {
                 address: String::new(),
                 incarnation: Incarnation(1),
                 voter: true,
-                matched: matches!(follower, Sound | Busy | Misses(_)).then_some(appended),
+                matched: match follower {
+                    Sound | Busy | Misses(_) => Some(appended),
+                    Halting => Some(LogIndex(appended.0 / 3)),
+                    Down | SlowDisk | SmallPackets => None,
+                },
                 silent: (follower != Down).then_some(Duration::ZERO),
             });
         }
         links.note_progress(&members, Some(appended), now);
+        if second <= seconds {
+            links.note_overload(now);
+        }
         if links.should_resign(now) {
             links.note_resignation(now);
             found.push(second);
@@ -93,4 +108,35 @@ fn voter_may_not_lead_while_it_is_not_reached_or_has_just_resigned() {
     assert!(!links.may_lead(other));
     links.note_answer(other, its_links.report(begun + RESIGNED_FOR));
     assert!(links.may_lead(other));
+}
+
+#[test]
+fn load_causes_no_resignation_and_hides_no_link_that_drops_entries() {
+    assert!(resignations(&[Halting, Halting]).is_empty());
+    assert_eq!(resignations_after_overload(40, &[Misses(&[1]); 2]), [43]);
+    assert_eq!(resignations_after_overload(60, &[SmallPackets; 2]), [4, 34]);
+}
+
+#[test]
+fn transfer_prefers_a_voter_that_may_lead_if_that_one_answers() {
+    let mut members = [1, 2, 3].map(|node| MemberStatus {
+        node: NodeId(node),
+        address: String::new(),
+        incarnation: Incarnation(1),
+        voter: true,
+        matched: Some(LogIndex(10 - node)),
+        silent: Some(Duration::ZERO),
+    });
+    let mut links = Links::new(NodeId(1), 1);
+    assert_eq!(links.successor(&members), None);
+    links.note_answer(
+        NodeId(2),
+        LinkReport {
+            resigned: true,
+            ..LinkReport::default()
+        },
+    );
+    assert_eq!(links.successor(&members), Some(NodeId(3)));
+    members[2].silent = Some(SILENT_AFTER);
+    assert_eq!(links.successor(&members), None);
 }
