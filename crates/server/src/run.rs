@@ -25,6 +25,9 @@ use crate::secrets::Secrets;
 use crate::server::{Server, Setup};
 use crate::tls::Tls;
 
+/// The memory that is set aside for the program's code and other mapped files, which [`resident_bytes`] does not count.
+const MAPPED_BYTES: usize = 48 << 20;
+
 /// Binds a listener. The error names the address.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     // Tokio's default backlog of 128 overflows in a burst of connections. A dropped connection is retried only after a second, by
@@ -82,7 +85,7 @@ pub fn run_in(
         let disk = directory.path().space().context("measure the disk")?;
         let machine = Sizes::within(memory, handles, cores).on_disk(disk);
         let budget = Budget::new(config.sizes(machine));
-        budget.limit_memory(memory, resident_bytes);
+        budget.limit_memory(memory - MAPPED_BYTES.min(memory / 10), resident_bytes);
         let is_voter = directory.identity().role == Role::Primary;
         let consensus = is_voter.then(ConsensusThreads::start).transpose();
         let consensus = consensus.context("start the threads for consensus")?;
