@@ -38,6 +38,9 @@ unsafe extern "C" {
 
     /// Keeps changes of the schema from switching these groups between old and corrected results. Returns the former setting.
     pub fn tidemark_pin_groups(connection: *mut sqlite3, groups: u16) -> u16;
+
+    /// While `is_on` is not 0, makes queries compute everything anew, with old results for exactly the groups `old`.
+    pub fn tidemark_force_results(connection: *mut sqlite3, is_on: std::ffi::c_int, old: u16);
 }
 
 /// A hash of the patched source. It changes this crate's metadata with each patch, so that incremental builds link the programs again.

@@ -267,6 +267,7 @@ fn dropping_an_old_index_does_not_change_the_text_of_a_new_full_text_index() {
 }
 
 const GENERATED: &str = "ALTER TABLE t ADD day AS (date(x))";
+const STORED: &str = "CREATE TABLE s(x, day AS (date(x)) STORED); CREATE INDEX si ON s(date(x), day, x); INSERT INTO s SELECT x FROM t";
 const VIEWED: &str = "CREATE VIEW days AS SELECT rowid AS id, date(x) AS day FROM t;
     CREATE VIRTUAL TABLE f USING fts5(day, content=days, content_rowid=id); INSERT INTO f(f) VALUES ('rebuild')";
 
@@ -300,7 +301,8 @@ fn expect_refusal(node: &mut Node, sql: &str, reason: &str) {
 #[test]
 fn an_export_is_refused_only_if_its_data_depends_on_results_that_differ_in_the_target() {
     let other = "CREATE TABLE y(a); CREATE INDEX yi ON y(date(a)); CREATE VIRTUAL TABLE yf USING fts5(a, content='')";
-    let contentless = "CREATE VIRTUAL TABLE f USING fts5(day, content=''); INSERT INTO f(rowid, day) SELECT 1, date(x) FROM t";
+    let contentless = "CREATE VIRTUAL TABLE f USING fts5(day, content=''); INSERT INTO f(rowid, day) SELECT 1, date(x) FROM t;
+        CREATE TRIGGER feed AFTER INSERT ON t BEGIN INSERT INTO f(rowid, day) VALUES (new.rowid, date(new.x)); END";
     let ordinary = "CREATE INDEX i ON t(date(x)); CREATE TABLE empty(x, day AS (date(x)));
         CREATE VIRTUAL TABLE f USING fts5(x, content=t); INSERT INTO f(f) VALUES ('rebuild')";
     let in_old_cell = Options::default();
@@ -312,11 +314,49 @@ fn an_export_is_refused_only_if_its_data_depends_on_results_that_differ_in_the_t
         (new, Node::with(&in_old_cell)),
     ] {
         let file = |sql: &str| export(&source(&format!("{VISITS}; {sql}")));
-        for sql in [GENERATED, VIEWED, contentless] {
+        for sql in [GENERATED, STORED, VIEWED, contentless] {
             expect_refusal(&mut target, &file(sql), "would compute other results");
         }
         import(&mut target, &file(ordinary));
         assert_eq!(target.read("SELECT count(*) FROM f('2024')").1.integer(), 1);
+    }
+}
+
+#[test]
+fn data_that_is_the_same_under_both_results_is_imported_as_it_is() {
+    let other = "CREATE TABLE y(a); CREATE INDEX yi ON y(date(a), a ->> 'k'); CREATE VIRTUAL TABLE yf USING fts5(a, content=y)";
+    // In the text, `@` stands for the trigger's row. The first index has more text than its content.
+    for (options, text) in [
+        ("content=t", "@a || ' ' || @s"),
+        ("content=v, content_rowid=id", "@a || ' ' || date(@at)"),
+        ("content=''", "@a"),
+        ("content='', contentless_delete=1", "substr(@a, 1)"),
+    ] {
+        let [added, removed] = ["new.", "old."].map(|row| text.replace('@', row));
+        let delete = match options.contains("delete") {
+            true => "DELETE FROM f WHERE rowid = old.id".to_owned(),
+            false => format!("INSERT INTO f(f, rowid, s) VALUES ('delete', old.id, {removed})"),
+        };
+        let sql = format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, a, j, at, s AS (j ->> 'k'), day AS (date(at)) STORED UNIQUE ON CONFLICT REPLACE);
+             CREATE VIEW v AS SELECT id, a || ' ' || date(at) AS s FROM t;
+             CREATE VIRTUAL TABLE f USING fts5(s, {options});
+             CREATE TRIGGER feed AFTER INSERT ON t BEGIN INSERT INTO f(rowid, s) VALUES (new.id, {added}); SELECT date(new.at); END;
+             CREATE TRIGGER forget AFTER DELETE ON t BEGIN {delete}; END;
+             INSERT INTO t VALUES (1, 'ann', json_object('k', 'red'), '2025-05-05 12:00')"
+        );
+        let source = corrected(&sql);
+        for (file, mut target) in [
+            (export_as_old(&source), Node::new()),
+            (export_as_old(&source), corrected(other)),
+            (export(&source), upgraded(other)),
+        ] {
+            import(&mut target, &file);
+            let count = "SELECT count(*) FROM f('ann')";
+            assert_eq!(target.read(count).1.integer(), 1, "{options}");
+            target.commit("DELETE FROM t");
+            assert_eq!(target.read(count).1.integer(), 0, "{options}");
+        }
     }
 }
 
@@ -341,7 +381,10 @@ fn a_full_text_index_in_a_file_with_a_wrong_mark_or_none_is_rebuilt() {
     let of_column = format!(
         "{GENERATED}; CREATE VIRTUAL TABLE f USING fts5(day, content=t); INSERT INTO f(f) VALUES ('rebuild')"
     );
-    for index in [VIEWED, of_column.as_str()] {
+    let of_stored = format!(
+        "{STORED}; CREATE VIRTUAL TABLE f USING fts5(day, content=s); INSERT INTO f(f) VALUES ('rebuild')"
+    );
+    for index in [VIEWED, of_column.as_str(), of_stored.as_str()] {
         let sql = format!("{VISITS}; {index}");
         let old = export(&upgraded(&sql));
         let unmarked = String::from_iter(old.lines().filter(|it| !it.starts_with("/*")));

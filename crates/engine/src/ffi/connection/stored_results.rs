@@ -34,6 +34,16 @@ impl Connection {
         unsafe { c::tidemark_pin_groups(self.raw, groups) }
     }
 
+    /// Lets `read` see the database as if exactly the groups `old` had old results, even in stored columns. It must change no row.
+    pub(crate) fn with_old_groups<R>(&self, old: u16, read: impl FnOnce() -> R) -> R {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_force_results(self.raw, 1, old) };
+        let done = read();
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_force_results(self.raw, 0, 0) };
+        done
+    }
+
     /// Lets `work` drop a table and create it again, with the same results as before.
     pub(crate) fn with_same_results<R>(&self, work: impl FnOnce() -> R) -> R {
         // SAFETY: the connection is open.

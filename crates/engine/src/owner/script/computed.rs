@@ -1,4 +1,4 @@
-//! Finds the corrected SQL functions that a schema's views and generated columns call.
+//! Finds the corrected SQL functions that a schema's views, triggers and generated columns call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +42,19 @@ pub(super) fn groups_of_content(sql: &str, definitions: &Definitions) -> u16 {
 pub(super) fn groups_of_table(sql: &str) -> u16 {
     let columns = generated_columns(sql);
     columns.iter().fold(0, |all, it| all | groups_called(it.1))
+}
+
+/// Returns the groups of functions that a trigger calls in the statements that insert into `table`.
+pub(super) fn groups_of_inserts(trigger: &str, table: &str) -> u16 {
+    let (mut groups, mut start) = (0, None);
+    for (token, next) in tokens(trigger).zip(tokens(trigger).skip(1)) {
+        if token.is("INTO") && unquoted(next.text).eq_ignore_ascii_case(table) {
+            start = Some(next.end());
+        } else if let Some(start) = start.take_if(|_| token.is(";")) {
+            groups |= groups_called(&trigger[start..token.start]);
+        }
+    }
+    groups
 }
 
 /// Returns each generated column's name in lower case, and its expression.

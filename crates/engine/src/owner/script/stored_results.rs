@@ -1,24 +1,25 @@
 //! Checks that imported data fits the results of SQL functions, old or corrected, that this database computes.
 //!
-//! An export says which results its source had. It is refused if its generated columns or full-text indexes depend on results that
-//! differ here. Other indexes and `CHECK`s need no such rule, because they are computed anew and change no value.
+//! An export says which results its source had. It is refused if a generated column or the content of a full-text index has another
+//! value here in some row. Other indexes and `CHECK`s need no such rule, because they are computed anew and change no value.
 //!
-//! A file may also say nothing, or be mistaken. So an export must not lose a row to `ON CONFLICT REPLACE`, and a full-text index of
-//! computed content is rebuilt if it does not match that content.
+//! A file may also say nothing, or be mistaken. So an export must not lose a row to `ON CONFLICT REPLACE`, and a full-text index is
+//! rebuilt if it matches its content only under the other results.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::dump::{SECOND_LINE, old_groups, quoted};
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::computed::{Definitions, groups_of_content, groups_of_table};
+use super::computed::{Definitions, groups_of_content, groups_of_inserts, groups_of_table};
 use super::fts5;
 use super::statements::Statements;
 use super::virtual_tables::{Failure, VirtualTable, VtabImporter};
 use crate::error::SqlError;
-use crate::ffi::{Code, Connection, Prepared, Step};
+use crate::ffi::{Connection, Prepared, Step};
 use crate::sql::RunError;
 
 /// The bits of all groups of functions.
@@ -50,6 +51,27 @@ pub(super) fn check(
     })
 }
 
+/// The groups of functions that have old results at the import's source, and in this database.
+#[derive(Clone, Copy)]
+struct OldGroups {
+    source: u16,
+    here: u16,
+}
+
+impl OldGroups {
+    fn switches(self, groups: u16) -> bool {
+        (self.source ^ self.here) & groups != 0
+    }
+
+    fn for_search(self) -> Self {
+        let [source, here] = [self.source, self.here].map(|old| match old & SEARCH_GROUP {
+            0 => old,
+            _ => FUNCTION_GROUPS,
+        });
+        Self { source, here }
+    }
+}
+
 struct Check<'c>(VtabImporter<'c>);
 
 impl Check<'_> {
@@ -57,33 +79,69 @@ impl Check<'_> {
         let definitions = self.definitions()?;
         let VtabImporter(connection) = self.0;
         let old_here = connection.old_groups();
-        let old_at_source = export.map_or(old_here, old_groups);
+        let old = OldGroups {
+            source: export.map_or(old_here, old_groups),
+            here: old_here,
+        };
         if let Some(export) = export {
-            self.check_generated_columns(export, &definitions, old_here ^ old_at_source)?;
+            self.check_generated_columns(export, &definitions, old)?;
         }
-        let switched = old_for_search(old_here) ^ old_for_search(old_at_source);
+        let old = old.for_search();
         for table in tables {
-            let Some(content) = content_option(&table.sql) else {
-                continue;
-            };
-            let groups = match content.is_empty() {
-                // Any statement may have computed the text.
-                true => FUNCTION_GROUPS,
-                false => groups_of_content(&table.sql, &definitions),
-            };
-            if groups == 0 {
-                continue;
+            match fts5_option(&table.sql, "content").as_deref() {
+                None => {}
+                Some("") => self.check_contentless(table, old)?,
+                Some(_) => self.check_content(table, &definitions, old)?,
             }
-            let rows = self.count_indexed_rows(&table.name)?;
-            if rows > 0 && groups & switched != 0 {
+        }
+        Ok(())
+    }
+
+    /// A contentless index has no text to compare, so it is judged by the triggers that must compute that text again to delete a row.
+    fn check_contentless(&self, table: &VirtualTable, old: OldGroups) -> Result<(), Failure> {
+        let deletes_by_id =
+            fts5_option(&table.sql, "contentless_delete").is_some_and(|it| it == "1");
+        if deletes_by_id || self.count_indexed_rows(&table.name)? == 0 {
+            return Ok(());
+        }
+        let mut rows = self
+            .0
+            .prepare("SELECT sql FROM sqlite_schema WHERE type = 'trigger'")?;
+        while rows.step().map_err(|code| self.0.classify_error(code))? == Step::Row {
+            let trigger = rows.text(0).unwrap_or_default();
+            if old.switches(groups_of_inserts(&trigger, &table.name)) {
                 return Err(mismatch(&table.name));
             }
-            if !content.is_empty() && self.has_other_text(&table.name, rows)? {
-                let name = quoted(&table.name);
-                self.query(&format!(
-                    "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
-                ))?;
-            }
+        }
+        Ok(())
+    }
+
+    /// Checks an FTS5 index whose content is another table or a view.
+    fn check_content(
+        &self,
+        table: &VirtualTable,
+        definitions: &Definitions,
+        old: OldGroups,
+    ) -> Result<(), Failure> {
+        let groups = groups_of_content(&table.sql, definitions);
+        if groups == 0 || self.count_indexed_rows(&table.name)? == 0 {
+            return Ok(());
+        }
+        if old.switches(groups) && self.has_other_values(&table.name, old)? {
+            return Err(mismatch(&table.name));
+        }
+        let name = quoted(&table.name);
+        let check = format!("INSERT INTO main.{name}({name}, rank) VALUES ('integrity-check', 1)");
+        let matches = || {
+            self.unless_invalid(self.query(&check))
+                .map(|it| it.is_some())
+        };
+        let matches_with = |old| self.0.0.with_old_groups(old, matches);
+        // An index that matches under no results holds other text or fewer rows on purpose.
+        if !matches()? && (matches_with(FUNCTION_GROUPS)? || matches_with(0)?) {
+            self.query(&format!(
+                "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
+            ))?;
         }
         Ok(())
     }
@@ -98,12 +156,12 @@ impl Check<'_> {
         Ok(all)
     }
 
-    /// Checks the tables that the export both creates and fills. `switched` has the groups whose results differ from the source's.
+    /// Checks the tables that the export both creates and fills.
     fn check_generated_columns(
         &self,
         export: &str,
         definitions: &Definitions,
-        switched: u16,
+        old: OldGroups,
     ) -> Result<(), Failure> {
         let inserts = LazyCell::new(|| count_inserts(export));
         for (name, sql) in definitions {
@@ -111,7 +169,7 @@ impl Check<'_> {
                 continue;
             };
             let groups = groups_of_table(sql);
-            let is_switched = groups & switched != 0;
+            let is_switched = old.switches(groups);
             let may_replace = groups != 0 && tokens(sql).any(|it| it.is("CONFLICT"));
             if !(is_switched || may_replace) {
                 continue;
@@ -119,10 +177,10 @@ impl Check<'_> {
             let Some(&given) = (*inserts).get(name).filter(|_| export.contains(definition)) else {
                 continue;
             };
-            if is_switched {
+            let kept = self.count_rows(name)?;
+            if is_switched && (kept < given || self.has_other_values(name, old)?) {
                 return Err(mismatch(name));
             }
-            let kept = self.count_rows(name)?;
             if kept < given {
                 return Err(Failure::Invalid(format!(
                     "table {name} would keep only {kept} of the export's {given} rows, because they conflict once their generated \
@@ -144,27 +202,39 @@ impl Check<'_> {
         Ok(fts5::parse_row_count(totals))
     }
 
-    /// Whether an FTS5 index has as many rows as its content, but does not match it. An index of only some rows must not be rebuilt,
-    /// because searches would then find the others.
-    fn has_other_text(&self, table: &str, indexed_rows: u64) -> Result<bool, Failure> {
-        let compared = self.count_rows(table).and_then(|rows| {
-            if rows != indexed_rows {
-                return Ok(false);
+    /// Whether reading `table` gives other values with the source's results than with this database's.
+    fn has_other_values(&self, table: &str, old: OldGroups) -> Result<bool, Failure> {
+        let read = || self.unless_invalid(self.hash_rows(table));
+        let read_with = |old| self.0.0.with_old_groups(old, read);
+        Ok(read_with(old.source)? != read_with(old.here)?)
+    }
+
+    fn hash_rows(&self, table: &str) -> Result<u64, Failure> {
+        let mut rows = self
+            .0
+            .prepare(&format!("SELECT * FROM main.{}", quoted(table)))?;
+        let mut hasher = DefaultHasher::new();
+        while rows.step().map_err(|code| self.0.classify_error(code))? == Step::Row {
+            for column in 0..rows.column_count() {
+                let value = rows.column(column);
+                std::mem::discriminant(&value).hash(&mut hasher);
+                match value {
+                    ValueRef::Null => {}
+                    ValueRef::Integer(integer) => integer.hash(&mut hasher),
+                    // Adding zero drops the sign of -0.0, which equals 0.0 in SQL.
+                    ValueRef::Real(real) => (real + 0.0).to_bits().hash(&mut hasher),
+                    ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.hash(&mut hasher),
+                }
             }
-            let name = quoted(table);
-            let sql =
-                format!("INSERT INTO main.{name}({name}, rank) VALUES ('integrity-check', 1)");
-            let mut check = self.0.prepare(&sql)?;
-            match check.step() {
-                Ok(_) => Ok(false),
-                Err(code) if code.primary() == Code::CORRUPT => Ok(true),
-                Err(code) => Err(self.0.classify_error(code)),
-            }
-        });
-        match compared {
-            // The content cannot be read, for example because the file has only some tables.
-            Err(Failure::Invalid(_)) if !self.0.0.is_autocommit() => Ok(false),
-            compared => compared,
+        }
+        Ok(hasher.finish())
+    }
+
+    /// Turns an SQL error that leaves the transaction open into `None`. For example, a file of only some tables may lack the content.
+    fn unless_invalid<T>(&self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+        match result {
+            Err(Failure::Invalid(_)) if !self.0.0.is_autocommit() => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -183,20 +253,13 @@ impl Check<'_> {
     }
 }
 
-fn old_for_search(old: u16) -> u16 {
-    match old & SEARCH_GROUP {
-        0 => old,
-        _ => FUNCTION_GROUPS,
-    }
-}
-
-/// Returns the value of FTS5's option `content` in a CREATE statement.
-fn content_option(sql: &str) -> Option<String> {
+/// Returns the value of an option of FTS5 in a CREATE statement.
+fn fts5_option(sql: &str, name: &str) -> Option<String> {
     let words = Vec::from_iter(tokens(sql));
     let is_fts5 = unquoted(words.get(5)?.text).eq_ignore_ascii_case("fts5");
     let option = words
         .windows(3)
-        .find(|it| is_fts5 && it[0].is("content") && it[1].is("="))?;
+        .find(|it| is_fts5 && it[0].is(name) && it[1].is("="))?;
     let is_omitted = option[2].is_any(&[",", ")"]);
     Some(unquoted(if is_omitted { "''" } else { option[2].text }).into_owned())
 }
