@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidemark_cells::ReplacementCheck;
 use tidemark_consensus::{Consensus, LeaderInfo};
-use tidemark_protocol::{Failure, Term, Why};
+use tidemark_protocol::{Failure, NodeId, Term, Why};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +29,8 @@ pub(crate) struct LeaderTracker {
     pub(crate) contact: QuorumContact,
     /// The check that no recovered cell has replaced this one. With several cells, a leader serves only after it passes.
     pub(crate) check: Arc<ReplacementCheck>,
+    /// The leader, if its heartbeats arrive although this node's link to it is broken.
+    pub(crate) unreachable: parking_lot::Mutex<Option<NodeId>>,
     stop: CancellationToken,
 }
 
@@ -44,6 +46,7 @@ impl LeaderTracker {
             serving: watch::Sender::new(None),
             contact: QuorumContact::new(),
             check: Arc::default(),
+            unreachable: parking_lot::Mutex::default(),
             stop,
         })
     }
@@ -93,10 +96,17 @@ impl LeaderTracker {
 
     /// Returns the reason to forward a request that needs the leader, or fails if there is no leader to forward to.
     pub(crate) fn forward(&self) -> Result<Why, Failure> {
-        match self.other_leader() {
-            Some(_) => Ok(Why::NotLeading),
-            None => Err(self.no_leader()),
+        let leader = self.other_leader().ok_or_else(|| self.no_leader())?;
+        self.check_link_to(&leader).map(|()| Why::NotLeading)
+    }
+
+    /// Fails if the link to the leader is broken. A write that was forwarded over it would hang, and then end as unknown.
+    pub(crate) fn check_link_to(&self, leader: &LeaderInfo) -> Result<(), Failure> {
+        if *self.unreachable.lock() != Some(leader.node) {
+            return Ok(());
         }
+        let text = "this voter cannot connect to its leader, so it cannot forward requests: use another node";
+        Err(Failure::unavailable(text).retry_after(OUTAGE_RETRY_DELAY))
     }
 
     /// The failure of a request that needs a leader: an election is running, or none can succeed.
@@ -107,7 +117,7 @@ impl LeaderTracker {
         if !self.contact.election_wait().is_zero() {
             return not_leading();
         }
-        let text = "the cell has no leader: a majority of its voters cannot be reached";
+        let text = "the cell has no leader: a majority of its voters cannot be reached, or only this node is cut off";
         Failure::unavailable(text).retry_after(OUTAGE_RETRY_DELAY)
     }
 

@@ -49,7 +49,11 @@ impl Membership {
                     .resign(term, "its links with a majority are broken")
                     .await;
             }
+            // The leader must be known before the probes. Earlier ones may have failed only because it was down.
+            let leader = self.tracker.other_leader().map(|it| it.node);
             join_all(members.iter().map(|member| self.probe(member, within))).await;
+            let is_broken = |to: &NodeId| self.broken_links().contains(&(self.config.node, *to));
+            *self.tracker.unreachable.lock() = leader.filter(is_broken);
         }
     }
 

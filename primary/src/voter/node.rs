@@ -291,14 +291,8 @@ impl Health for Primary {
     }
 
     fn check_lag(&self) -> Result<(), Failure> {
-        if let Some(leader) = self.tracker.other_leader()
-            && self
-                .broken_links()
-                .contains(&(self.config.node, leader.node))
-        {
-            return Err(Failure::unavailable(
-                "this voter cannot connect to its leader, so it cannot forward requests: use another node",
-            ));
+        if let Some(leader) = self.tracker.other_leader() {
+            self.tracker.check_link_to(&leader)?;
         }
         self.progress.lock().check_ready()
     }
