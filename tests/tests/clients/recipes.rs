@@ -79,7 +79,7 @@ fn shows_the_customer(printed: &str, city: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drizzle_prisma_and_kysely() {
+async fn in_typescript() {
     // Inside the folder of our package, a program imports that package by its name.
     let project = NpmProject::open("client/js", &["package.json", "src", "tsconfig.json"]).await;
     let (Some(node), Some(project)) = (npm::node().await, project) else {
@@ -98,6 +98,8 @@ async fn drizzle_prisma_and_kysely() {
         ("drizzle.ts", "Bergen"),
         ("prisma.ts", "Cork"),
         ("kysely.ts", "Delft"),
+        ("handler.ts", "Hull"),
+        ("server.ts", "Izmir"),
     ] {
         sample.write(folder, file);
         let printed = run(folder, node().args(["--experimental-strip-types", file])).await;
