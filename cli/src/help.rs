@@ -31,7 +31,7 @@ const PRIMARY_FIRST: Group = ("Most used", "data listen region token-file config
 const REPLICA_FIRST: Group = ("Most used", "upstream data listen region config");
 const VOTERS: Group = (
     "Voters",
-    "voter node-id join replace home lead-in database-size checkpoint-every",
+    "voter node-id join replace home lead-in database-size database-reads checkpoint-every",
 );
 const HISTORY: Group = (
     "History and backup",

@@ -6,13 +6,13 @@ use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use tidemark_protocol::FailureKind;
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
 use tidemark_protocol::node::{NodeStatus, Verification};
 use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{FailureKind, Reads};
 
 use crate::answer::{Meta, Outcome};
 use crate::client::{Client, path_segment};
@@ -54,6 +54,12 @@ pub struct DatabaseInfo {
     /// What tokens may do while the database is suspended. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
+    /// What a read without a bookmark sees, unless that is [`Reads::Session`]. Omitted in lists.
+    #[serde(
+        deserialize_with = "Reads::deserialize_stored",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reads: Option<Reads>,
     /// The set of regions that the data must not leave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jurisdiction: Option<String>,
@@ -113,8 +119,15 @@ impl NewDatabase {
         self
     }
 
+    /// Sets what a read without a bookmark sees, overriding the template's setting and the cell's default.
+    #[must_use]
+    pub fn reads(mut self, reads: Reads) -> Self {
+        self.0.reads = Some(reads);
+        self
+    }
+
     /// Creates the database as a copy of `template`, a name or UUID. The copy inherits the template's jurisdiction, and by default
-    /// its size limit and replication. The call ignores the client's deadline, and waits as long as the leader makes progress.
+    /// its size limit, `reads` and replication. The call ignores the client's deadline, and waits as long as the leader makes progress.
     #[must_use]
     pub fn template(mut self, template: impl Into<String>) -> Self {
         self.0.template = Some(template.into());
@@ -151,17 +164,45 @@ impl Client {
                 &database,
                 LONG_WORK_MAX,
             );
-            return made
+            let made = made
                 .await
-                .map_err(|it| explain_old_node(it, "copy a template"));
+                .map_err(|it| explain_old_node(it, "copy a template"))?;
+            return self.ensure_reads(made, database.reads).await;
         }
         let made = self.post_for_result(self.databases_path(), &database, self.deadline());
-        let made: DatabaseInfo = made.await?;
+        let mut made: DatabaseInfo = made.await?;
         if database.size_limit.is_some() && made.size_limit.is_none() {
             // The node runs an earlier version, which ignored the size limit in the request.
-            return self.set_size_limit(&made.uuid, database.size_limit).await;
+            made = self.set_size_limit(&made.uuid, database.size_limit).await?;
         }
-        Ok(made)
+        self.ensure_reads(made, database.reads).await
+    }
+
+    /// Sets `reads` of a new database, if an earlier version has ignored it in the request.
+    async fn ensure_reads(
+        &self,
+        made: DatabaseInfo,
+        wanted: Option<Reads>,
+    ) -> Result<DatabaseInfo, Error> {
+        match wanted.filter(|it| *it != made.reads.unwrap_or_default()) {
+            Some(reads) => self.set_reads(&made.uuid, reads).await,
+            None => Ok(made),
+        }
+    }
+
+    /// Sets what a read without a bookmark sees. Other nodes than the leader may learn of the change after this returns.
+    pub async fn set_reads(&self, name_or_uuid: &str, reads: Reads) -> Result<DatabaseInfo, Error> {
+        let edited = self
+            .edit(name_or_uuid, &serde_json::json!({ "reads": reads }))
+            .await?;
+        if edited.reads.unwrap_or_default() != reads {
+            let text = format!(
+                "database '{}' exists, but 'reads' was not set, because its leader runs a version before 0.4.0: upgrade the nodes, and then set it",
+                edited.name
+            );
+            return Err(Error::failed(FailureKind::BadRequest, text));
+        }
+        Ok(edited)
     }
 
     /// Sets a database's maximum file size in bytes. `None` restores the default of its cell.

@@ -159,7 +159,7 @@ pub use tidemark_protocol::pattern::MatchedDatabase;
 pub use tidemark_protocol::placement::{CellId, MoveReport, MoveState, MoveStatus};
 pub use tidemark_protocol::usage::{DatabaseUsage, Usage, UsageOfDay};
 pub use tidemark_protocol::{
-    Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, RequestId, ShortBookmark,
+    Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, Reads, RequestId, ShortBookmark,
     Statement, Value, Why,
 };
 

@@ -207,6 +207,12 @@ impl NodeClient {
         json(self.post(TRANSFER_PATH, request)).await
     }
 
+    /// Gets a result that only the `tidemark` program uses.
+    #[doc(hidden)]
+    pub async fn get_result<A: DeserializeOwned>(&self, path: &str) -> Result<A, NodeError> {
+        result(self.request(Method::GET, path)).await
+    }
+
     /// Posts to a route that only the `tidemark` program uses.
     #[doc(hidden)]
     pub async fn post_json<A: DeserializeOwned>(

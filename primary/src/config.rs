@@ -7,7 +7,7 @@ use tidemark_consensus::{LOG_BYTES_KEPT, LOG_ENTRIES_KEPT, LOG_SEGMENT_BYTES, Me
 use tidemark_history::backup::BackupStore;
 use tidemark_host::DiskPath;
 use tidemark_net::ClusterSecret;
-use tidemark_protocol::{Incarnation, NodeId, Region, Regions};
+use tidemark_protocol::{Incarnation, NodeId, Reads, Region, Regions};
 use tidemark_replication::DatabaseConfig;
 
 /// Raft log growth after which the databases are checkpointed and the log is purged, in bytes.
@@ -77,6 +77,8 @@ pub struct PrimaryConfig {
     pub persist_every_bytes: u64,
     /// No write makes a database larger than this.
     pub database_bytes_max: Option<u64>,
+    /// The setting `reads` of a new, empty database whose request names none.
+    pub database_reads: Reads,
     /// Size of a Raft log segment, the unit in which the log is purged, in bytes. Default 64 MiB, at least 1.
     pub log_segment_bytes: u64,
     /// How many already checkpointed log entries a cell of several voters retains for a lagging voter. The default is 16,384.
@@ -128,6 +130,7 @@ impl PrimaryConfig {
             databases: DatabaseConfig::default(),
             persist_every_bytes: PERSIST_EVERY_BYTES,
             database_bytes_max: None,
+            database_reads: Reads::Session,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,

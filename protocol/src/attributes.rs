@@ -1,10 +1,11 @@
-//! Optional metadata of a database: its access restrictions, and the databases that it was branched or undeleted from.
+//! Optional metadata of a database: its access restrictions, its setting `reads`, and the databases that it was branched or undeleted from.
 //!
 //! Attributes follow a database to another cell. After a deletion they are kept for as long as the deletion is on record.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::DatabaseId;
+use crate::reads::Reads;
 use crate::rights::{Right, Rights};
 
 /// The most ancestors that a branch records. The oldest one and the nearest ones are kept.
@@ -62,6 +63,12 @@ pub struct Attributes {
     /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
+    /// What a read without a bookmark sees. `None` means `session`.
+    #[serde(
+        deserialize_with = "Reads::deserialize_stored",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reads: Option<Reads>,
     /// The database's original UUID, from before its first undeletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_uuid: Option<DatabaseId>,
@@ -89,6 +96,7 @@ impl Attributes {
         }
         ancestors.push(self.first_uuid.unwrap_or(uuid));
         Self {
+            reads: self.reads,
             ancestors,
             ..Self::default()
         }

@@ -38,7 +38,7 @@ pub struct CatalogueEntry {
     /// The maximum file size in bytes. `None`: the cell's default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
-    /// The database's access restrictions and ancestry.
+    /// The database's access restrictions, setting `reads` and ancestry.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
 }

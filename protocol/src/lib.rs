@@ -38,6 +38,7 @@ pub mod node;
 pub mod pattern;
 pub mod placement;
 pub mod position;
+mod reads;
 pub mod regions;
 pub mod render;
 mod retry;
@@ -65,6 +66,7 @@ pub use node::{
 };
 pub use placement::CellId;
 pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
+pub use reads::Reads;
 pub use regions::Regions;
 pub use retry::Retry;
 pub use rights::{Right, RightError, Rights};

@@ -34,6 +34,7 @@ use crate::id::{DatabaseId, Region, RequestId};
 pub use crate::moment::Moment;
 use crate::placement::CellId;
 use crate::position::PAGE_SIZE;
+use crate::reads::Reads;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, Tally, ValueForm};
 use crate::retry::Retry;
 use crate::rights::Rights;
@@ -180,6 +181,13 @@ pub struct DatabaseInfo {
     /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
+    /// What a read without a bookmark sees. `None` means `session`.
+    #[serde(
+        default,
+        deserialize_with = "Reads::deserialize_stored",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reads: Option<Reads>,
     /// Bytes of the file on this node.
     pub file_size: u64,
     /// User tables on this node.
@@ -208,6 +216,7 @@ impl DatabaseInfo {
             replicated: entry.replicated,
             size_limit: entry.size_limit,
             restrictions: entry.attributes.restrictions,
+            reads: entry.attributes.reads,
             file_size: PAGE_SIZE as u64,
             num_tables: 0,
             primary_region: region.clone(),

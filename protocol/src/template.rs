@@ -60,6 +60,7 @@ impl FromTemplate {
             return Err(invalid_property("jurisdiction", text));
         }
         body.size_limit = body.size_limit.or(template.size_limit);
+        body.reads = body.reads.or(template.attributes.reads);
         let replication = ReadReplication::from(template.replicated);
         body.read_replication.get_or_insert(replication);
         body.validate()

@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
-use tidemark_protocol::attributes::Restrictions;
+use tidemark_protocol::attributes::Attributes;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
@@ -64,8 +64,8 @@ pub(crate) struct Demand {
     pub(crate) work: Notify,
 }
 
-/// The age after which a database's token restrictions are fetched again, when a signed token uses them.
-const RESTRICTIONS_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+/// The age after which a database's attributes are fetched again, when a request depends on them.
+const ATTRIBUTES_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A copy that may be read.
 pub(crate) struct ReadableCopy {
@@ -114,17 +114,21 @@ impl Demand {
         Some(inspect(&self.table.read().of_uuid(uuid)?.listing.entry))
     }
 
-    /// Returns a database's token restrictions. Queues a refresh if they are old, because change notifications are missed while the
+    /// Returns one of a database's attributes. Queues a refresh if they are old, because change notifications are missed while the
     /// replica is disconnected.
-    pub(crate) fn restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
+    pub(crate) fn attribute<R>(
+        &self,
+        uuid: DatabaseId,
+        select: impl FnOnce(&Attributes) -> R,
+    ) -> Option<R> {
         let table = self.table.read();
         let held = table.of_uuid(uuid)?;
-        let (id, restrictions) = (held.id(), held.listing.entry.attributes.restrictions);
-        if held.checked.elapsed() >= RESTRICTIONS_AGE_MAX {
+        let (id, value) = (held.id(), select(&held.listing.entry.attributes));
+        if held.checked.elapsed() >= ATTRIBUTES_AGE_MAX {
             drop(table);
             self.queue_refresh(id, |held| held.checked = Instant::now());
         }
-        Some(restrictions)
+        Some(value)
     }
 
     pub(crate) fn uuid_of(&self, database: LocalId) -> Option<DatabaseId> {

@@ -17,7 +17,7 @@ use tidemark_protocol::node::{
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Admin, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure, FailureKind, Health,
-    Lists, LocalId, Names, Operation, Position, Region, Seq, Sql, StateChecksum,
+    Lists, LocalId, Names, Operation, Position, Reads, Region, Seq, Sql, StateChecksum,
 };
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
@@ -206,8 +206,14 @@ impl Names for Replica {
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
         let listed = listed(&self.state, database, |it| it.attributes.restrictions);
         listed
-            .or_else(|| self.state.demand.restrictions(database))
+            .or_else(|| self.state.demand.attribute(database, |it| it.restrictions))
             .unwrap_or_default()
+    }
+
+    fn reads(&self, database: DatabaseId) -> Reads {
+        listed(&self.state, database, |it| it.attributes.reads)
+            .or_else(|| self.state.demand.attribute(database, |it| it.reads))
+            .map_or(Reads::Fresh, Option::unwrap_or_default)
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

@@ -275,8 +275,8 @@ impl ReplicaState {
     /// Applies a newer catalogue, and adds or removes copies to match the databases that it lists and that are allowed here. Returns
     /// false if the caller must read the whole catalogue.
     pub(crate) fn adopt(&self, reading: CatalogueReading) -> bool {
-        let restricted = self.catalogue().map(|it| it.changed_restrictions(&reading));
-        for database in restricted.unwrap_or_default() {
+        let edited = self.catalogue().map(|it| it.changed_attributes(&reading));
+        for database in edited.unwrap_or_default() {
             self.resources.children.announce_edit(&self.own, database);
         }
         match reading {

@@ -80,6 +80,8 @@ struct Controls {
     severed_below: u64,
     /// Connections with a number below this are paused.
     held_below: u64,
+    /// Whether the messages of all streams are paused.
+    holds_streams: bool,
     /// Chance of each message to be disrupted.
     chance: f64,
 }
@@ -140,6 +142,13 @@ impl StreamProxy {
         self.shared
             .controls
             .send_modify(|controls| controls.held_below = 0);
+    }
+
+    /// Pauses or resumes the source's messages on all streams, also on future ones. Forwarded requests are not affected.
+    pub fn hold_streams(&self, holds: bool) {
+        self.shared
+            .controls
+            .send_modify(|controls| controls.holds_streams = holds);
     }
 
     /// How many WebSocket streams were opened so far.
@@ -286,6 +295,7 @@ impl Connection {
         let mut passed = VecDeque::new();
         loop {
             while let Some(frame) = next_frame(&mut buffer)? {
+                let _ = self.controls.wait_for(|it| !it.holds_streams).await;
                 let chance = self.controls.borrow().chance;
                 let whole = frame.first() == Some(&WHOLE_BINARY);
                 let disruption = (whole && kept.is_none() && random.f64() < chance)

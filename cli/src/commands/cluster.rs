@@ -161,6 +161,8 @@ fn init(args: &NodesArgs, backup: Option<&str>, encrypts: bool) -> anyhow::Resul
         output,
         "The folder {shown}/{MONITORING} is for Prometheus, and holds no secret."
     );
+    output += "In new databases, a read without a bookmark sees every acknowledged write. It takes a round trip to the leader, and \
+               fails without one. To let replicas answer it, create the database with --reads session.\n";
     let url = primary[0].url();
     let _ = write!(
         output,

@@ -7,6 +7,7 @@ mod edit;
 mod erase;
 mod follow;
 mod moves;
+mod reads;
 mod restore;
 
 use std::fmt::Display;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 use tidemark_client::{
-    CellId, Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past,
+    CellId, Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past, Reads,
 };
 use tidemark_protocol::node::SizeLimit;
 
@@ -59,7 +60,7 @@ enum Command {
     },
     /// Show a database's size, settings and current bookmark
     Info(OptionalDatabase),
-    /// Change how large a database may grow, or suspend it
+    /// Change a database's size limit or what its reads see, or suspend it
     Edit(edit::Args),
     /// Show or set whether a database takes "misspelt" columns for strings
     DoubleQuotes(double_quotes::Args),
@@ -123,6 +124,9 @@ struct CreateArgs {
     /// Refuse writes that make it larger than this, such as 1GiB [default: the voters' --database-size]
     #[arg(long, value_name = "SIZE", value_parser = edit::parse_size_limit)]
     size_limit: Option<SizeLimit>,
+    /// Where reads without a bookmark run: 'session' at any node, or 'fresh' at the leader, which misses no write [default: the template's, or the voters' --database-reads]
+    #[arg(long)]
+    reads: Option<Reads>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -205,6 +209,9 @@ impl Databases {
         }
         if let Some(SizeLimit(Some(bytes))) = args.size_limit {
             new = new.size_limit(bytes);
+        }
+        if let Some(reads) = args.reads {
+            new = new.reads(reads);
         }
         if let Some(cell) = args.cell {
             new = new.cell(cell);

@@ -29,6 +29,9 @@ const PREFIX = "D1_ERROR";
 /** What a token may do with a database, unless it may administer that database. */
 export type Access = "full" | "read" | "none";
 
+/** Where a read without a bookmark runs: `session` at any node, or `fresh` at the leader, which misses no write. */
+export type Reads = "session" | "fresh";
+
 export interface CreateOptions {
   /**
    * The name or UUID of the database that it begins as a copy of. It also gets that one's jurisdiction, and its size
@@ -41,6 +44,8 @@ export interface CreateOptions {
   jurisdiction?: string | undefined;
   /** The bytes that its file may grow to, in place of its cell's default. */
   sizeLimit?: number | undefined;
+  /** What its reads without a bookmark see, in place of its template's setting or its cell's default. */
+  reads?: Reads | undefined;
 }
 
 export interface EraseOptions {
@@ -68,6 +73,8 @@ export interface DatabaseInfo extends NamedDatabase {
   size_limit?: number;
   /** What tokens may do with it, if it is suspended. */
   access?: Access;
+  /** What its reads without a bookmark see, unless that is `session`. */
+  reads?: Reads;
 }
 
 /** A database whose name matches a pattern. */
@@ -85,6 +92,13 @@ export interface Erasure {
   erased: NamedDatabase[];
   /** The databases that still exist and began with its content. */
   branches: NamedDatabase[];
+}
+
+/** The settings that one request changes. */
+interface Settings {
+  size_limit?: number | null;
+  access?: Access;
+  reads?: Reads;
 }
 
 /** A successful answer of the REST API. */
@@ -114,24 +128,23 @@ export class Admin {
     this.#connection = connection;
   }
 
-  /** Creates a database. If only its size limit cannot be set, the error says that the database exists. */
+  /** Creates a database. If only its size limit or `reads` cannot be set, the error says that the database exists. */
   async createDatabase(name: string, options: CreateOptions = {}): Promise<DatabaseInfo> {
-    const { template, location, jurisdiction, sizeLimit } = options;
+    const { template, location, jurisdiction, sizeLimit, reads } = options;
     if (sizeLimit !== undefined) checkSize(sizeLimit);
-    const body = { name, template, primary_location_hint: location, jurisdiction, size_limit: sizeLimit };
+    const body = { name, template, primary_location_hint: location, jurisdiction, size_limit: sizeLimit, reads };
     const route =
       template === undefined
         ? { path: D1_DATABASES }
         : { path: DATABASES, deadline: DEADLINE_MAX_MS, isOpenEnded: true, newFeature: "copy a template" };
     return this.#send({ method: "POST", body, ...route }, ({ result }: Envelope<DatabaseInfo>) => {
-      if (sizeLimit === undefined || result.size_limit !== undefined) return result;
-      // An earlier version has ignored the limit. The leader may be another by now.
-      return this.#edit(
-        result.uuid,
-        "size_limit",
-        sizeLimit,
-        `${PREFIX}: '${name}' exists, but without its size limit`,
-      );
+      // An earlier version ignores these settings. The leader may be another by now.
+      const ignored: Settings = {};
+      if (sizeLimit !== undefined && result.size_limit === undefined) ignored.size_limit = sizeLimit;
+      if (reads !== undefined && (result.reads ?? "session") !== reads) ignored.reads = reads;
+      if (Object.keys(ignored).length === 0) return result;
+      const lacking = "size_limit" in ignored ? "its size limit" : `${reads} reads`;
+      return this.#edit(result.uuid, ignored, `${PREFIX}: '${name}' exists, but without ${lacking}`);
     });
   }
 
@@ -163,7 +176,7 @@ export class Admin {
   /** Sets the bytes that a database's file may grow to. With `null`, the default of its cell holds again. */
   async setSizeLimit(database: string, bytes: number | null): Promise<DatabaseInfo> {
     if (bytes !== null) checkSize(bytes);
-    return this.#edit(database, "size_limit", bytes);
+    return this.#edit(database, { size_limit: bytes });
   }
 
   /** Suspends a database, or ends that. It limits all tokens but those that may administer the database. */
@@ -171,7 +184,13 @@ export class Admin {
     if (!["full", "read", "none"].includes(access)) {
       throw refused(PREFIX, `access: '${access}' is not 'full', 'read' or 'none'`);
     }
-    return this.#edit(database, "access", access);
+    return this.#edit(database, { access });
+  }
+
+  /** Sets what a read without a bookmark sees. Other nodes than the leader may learn of it after this returns. */
+  async setReads(database: string, reads: Reads): Promise<DatabaseInfo> {
+    if (!["session", "fresh"].includes(reads)) throw refused(PREFIX, `reads: '${reads}' is not 'session' or 'fresh'`);
+    return this.#edit(database, { reads });
   }
 
   /** Deletes a database. There is a warning if it may be impossible to undelete, as when the history is off. */
@@ -196,20 +215,17 @@ export class Admin {
     });
   }
 
-  /** Changes one setting. An earlier version answers with success although it ignores the setting. */
-  #edit(
-    database: string,
-    setting: "size_limit" | "access",
-    value: Access | number | null,
-    prefix = PREFIX,
-  ): Promise<DatabaseInfo> {
+  /** Changes settings. An earlier version answers with success although it ignores them. */
+  #edit(database: string, wanted: Settings, prefix = PREFIX): Promise<DatabaseInfo> {
     const path = pathOf(D1_DATABASES, database);
-    const operation: Operation = { method: "PATCH", path, body: { [setting]: value }, prefix: () => prefix };
+    const operation: Operation = { method: "PATCH", path, body: wanted, prefix: () => prefix };
     return this.#send(operation, ({ result }: Envelope<DatabaseInfo>) => {
-      const settings = { size_limit: result.size_limit ?? null, access: result.access ?? "full" };
-      if (settings[setting] === value) return result;
-      const reason = `the leader of '${result.name}' runs a version before 0.3.0, which ignores ${setting}: upgrade the nodes, and then set it`;
-      const retry = () => this.#edit(database, setting, value, prefix);
+      const settings = { size_limit: null, access: "full", reads: "session", ...result };
+      const setting = (Object.keys(wanted) as (keyof Settings)[]).find((key) => settings[key] !== wanted[key]);
+      if (setting === undefined) return result;
+      const version = setting === "reads" ? "0.4.0" : "0.3.0";
+      const reason = `the leader of '${result.name}' runs a version before ${version}, which ignores ${setting}: upgrade the nodes, and then set it`;
+      const retry = () => this.#edit(database, wanted, prefix);
       throw new TidemarkError(prefix, reason, { outcome: "failed", kind: "bad_request", retry });
     });
   }

@@ -25,7 +25,7 @@ async function failure(promise: Promise<unknown>): Promise<TidemarkError> {
 
 /** Sends a request without the settings that a leader before 0.3.0 ignores. */
 function withoutNewSettings(url: string, init: RequestInit): Promise<Response> {
-  const { size_limit: _limit, access: _access, ...known } = JSON.parse(String(init.body));
+  const { size_limit: _limit, access: _access, reads: _reads, ...known } = JSON.parse(String(init.body));
   return fetch(url, { ...init, body: JSON.stringify(known) });
 }
 
@@ -191,4 +191,12 @@ test("what would reach another path or remove a limit by accident is not sent", 
   for (const error of await Promise.all(calls.map(failure))) {
     assert.deepEqual([error.outcome, error.kind, error.request], ["failed", undefined, undefined]);
   }
+});
+
+test("reads are set, and a leader that ignores them is reported", async () => {
+  const name = named("fresh");
+  assert.equal((await admin.createDatabase(name, { reads: "fresh" })).reads, "fresh");
+  assert.equal((await admin.setReads(name, "session")).reads, undefined);
+  const ignored = through(withoutNewSettings).createDatabase(named("not-fresh"), { reads: "fresh" });
+  await assert.rejects(ignored, /exists, but without fresh reads.*before 0\.4\.0/);
 });

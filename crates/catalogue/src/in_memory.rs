@@ -160,11 +160,11 @@ impl Catalogue {
         self.meta.changes
     }
 
-    /// Returns the databases whose restrictions differ in the newer `reading`.
-    pub fn changed_restrictions(&self, reading: &CatalogueReading) -> Vec<LocalId> {
+    /// Returns the databases whose attributes differ in the newer `reading`.
+    pub fn changed_attributes(&self, reading: &CatalogueReading) -> Vec<LocalId> {
         let changed = |entry: &CatalogueEntry| {
-            let before = self.get(entry.id)?.attributes.restrictions;
-            (before != entry.attributes.restrictions).then_some(entry.id)
+            let before = &self.get(entry.id)?.attributes;
+            (*before != entry.attributes).then_some(entry.id)
         };
         match reading {
             CatalogueReading::Whole(new) => new.entries().filter_map(changed).collect(),

@@ -9,7 +9,7 @@ use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::node::{EditDatabase, RevokedToken};
 use tidemark_protocol::placement::CellEntry;
 use tidemark_protocol::{
-    BookmarkKey, CellId, DatabaseId, Epoch, Failure, LocalId, Region, Statement, Value,
+    BookmarkKey, CellId, DatabaseId, Epoch, Failure, LocalId, Reads, Region, Statement, Value,
 };
 
 use crate::changes::FORCE_FULL_RELOAD;
@@ -196,6 +196,17 @@ pub fn restrict(database: LocalId, edit: &EditDatabase) -> [Statement; 2] {
     [
         add_attributes(database, &Attributes::default()),
         statement(RESTRICT, [access, unless, rotations, text(key)]),
+    ]
+}
+
+/// Returns the statements that change a database's setting `reads`.
+pub fn set_reads(database: LocalId, reads: Reads) -> [Statement; 2] {
+    // A null in the patch removes the field.
+    let sql = "UPDATE settings SET value = json_patch(value, ?) WHERE key = ?";
+    let patch = serde_json::json!({ "reads": reads.unless_default() });
+    [
+        add_attributes(database, &Attributes::default()),
+        statement(sql, [text(patch), text(format!("{ATTRIBUTES}{database}"))]),
     ]
 }
 

@@ -37,7 +37,7 @@ use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Exported, Failure, FailureKind, Freshness, OnMiss, Operation,
-    ReadContract, headers,
+    ReadContract, Reads, headers,
 };
 use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::sync::watch;
@@ -190,8 +190,11 @@ async fn catch_up(
     }
     let has_bookmark =
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
+    let database = gateway.names.resolve(name);
+    let is_fresh = options.freshness == Freshness::Any
+        && database.is_some_and(|it| gateway.names.reads(it) == Reads::Fresh);
     if !has_bookmark {
-        let database = gateway.names.resolve(name).filter(|_| !options.forwarded);
+        let database = database.filter(|_| !options.forwarded && !is_fresh);
         let cache = &gateway.bookmarks;
         let noted =
             database.and_then(|database| cache.get(cache.key(&head.headers, database.tag())));
@@ -202,6 +205,7 @@ async fn catch_up(
         };
     }
     let takes_any = !has_bookmark
+        && !is_fresh
         && !options.forwarded
         && !head.headers.contains_key(headers::READ)
         && options.on_miss != OnMiss::Error;

@@ -13,7 +13,9 @@ use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::header::BOOKMARK;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::{envelope, header};
-use tidemark_protocol::{Bookmark, Failure, FailureKind, Freshness, ReadContract, RequestId};
+use tidemark_protocol::{
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, Reads, RequestId,
+};
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::trace;
 use tidemark_router::{Attempt, ExtraRetry, Routable};
@@ -107,7 +109,7 @@ impl Routable for RoutedJob<'_> {
                 gateway, job.caller, headers, database, *options, state, seen,
             );
             if !has_bookmark {
-                stream.options.read = job.contract(options, key, self.trusts_bookmarks);
+                stream.options.read = job.contract(database, options, key, self.trusts_bookmarks);
             }
             match job.answer(&mut stream).await {
                 Ok(reply) => {
@@ -242,10 +244,15 @@ impl Job<'_> {
     /// Chooses how fresh the reads must be, for a client that sent no bookmark.
     fn contract(
         &self,
+        database: DatabaseId,
         options: &RequestOptions,
         key: CacheKey,
         trusts_bookmarks: bool,
     ) -> ReadContract {
+        if options.freshness == Freshness::Any && self.gateway.names.reads(database) == Reads::Fresh
+        {
+            return ReadContract::Primary;
+        }
         if options.forwarded || !trusts_bookmarks {
             return ReadContract::FirstPrimary;
         }

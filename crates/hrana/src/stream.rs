@@ -477,7 +477,10 @@ impl<'r> Stream<'r> {
         let bookmark = answer.bookmark;
         let newest = self.seen.map_or(bookmark, |seen| newer(seen, bookmark));
         self.seen = Some(newest);
-        self.options.read = ReadContract::Bookmark(newest);
+        // A read that must see every acknowledged write needs more than this bookmark, which may be of a transaction's old snapshot.
+        if self.options.read != ReadContract::Primary {
+            self.options.read = ReadContract::Bookmark(newest);
+        }
         self.bytes += answer.results.len();
         self.delivered = Some(answer.delivered);
         if let Some(state) = &answer.connection {

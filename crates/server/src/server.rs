@@ -242,6 +242,7 @@ impl Setup<'_> {
                 .min(self.data().space()?.all / 128)
                 .clamp(1 << 20, 64 << 20),
             database_bytes_max: config.database_bytes,
+            database_reads: config.database_reads,
             history: config.history,
             archive,
             backup,

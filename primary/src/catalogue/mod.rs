@@ -43,8 +43,8 @@ struct CatalogueUpdate {
     gone: Vec<LocalId>,
     /// The databases in `new` that may have been added.
     listed: Vec<LocalId>,
-    /// The databases whose restrictions have changed.
-    restricted: Vec<LocalId>,
+    /// The databases whose attributes have changed.
+    edited: Vec<LocalId>,
 }
 
 #[derive(Debug)]
@@ -170,7 +170,7 @@ impl CatalogueView {
             new,
             gone,
             listed,
-            restricted,
+            edited,
         } = self.adopt(reading);
         *read_at = Some(position);
         if let Some(cells) = new.cells() {
@@ -184,7 +184,7 @@ impl CatalogueView {
         for database in gone {
             self.databases.remove(database);
         }
-        for database in restricted {
+        for database in edited {
             self.databases.context.feed.announce_edit(database);
         }
         let mut unlisted = Vec::from_iter(installed);
@@ -225,8 +225,8 @@ impl CatalogueView {
     /// Publishes a newer state of the catalogue.
     fn adopt(&self, reading: CatalogueReading) -> CatalogueUpdate {
         let mut current = self.databases.context.catalogue.write();
-        let restricted = current.as_ref().map(|it| it.changed_restrictions(&reading));
-        let restricted = restricted.unwrap_or_default();
+        let edited = current.as_ref().map(|it| it.changed_attributes(&reading));
+        let edited = edited.unwrap_or_default();
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
                 self.shipper.jurisdictions.change(&changes);
@@ -238,7 +238,7 @@ impl CatalogueView {
                     new: Arc::clone(current),
                     gone: ids(gone),
                     listed: ids(listed),
-                    restricted,
+                    edited,
                 }
             }
             (CatalogueReading::Whole(new), current) => {
@@ -250,7 +250,7 @@ impl CatalogueView {
                 CatalogueUpdate {
                     gone: gone.map(|entry| entry.id).collect(),
                     listed: new.entries().map(|entry| entry.id).collect(),
-                    restricted,
+                    edited,
                     new,
                 }
             }

@@ -97,6 +97,10 @@ impl Leader<'_> {
                 info.size_limit = limit;
                 statements.push(set_size_limit(database, limit));
             }
+            if let Some(reads) = edit.reads {
+                info.reads = reads.unless_default();
+                statements.extend(settings::set_reads(database, reads));
+            }
             if edit.access.is_some() || edit.rotates_tokens {
                 let restrictions = &mut info.restrictions;
                 let wanted = edit
@@ -183,6 +187,7 @@ mod tests {
             access: None,
             unless_access: None,
             rotates_tokens: false,
+            reads: None,
         };
         let (gave, deleted, edited) = tokio::join!(
             leader.write_catalogue(vec![give], None),

@@ -26,7 +26,8 @@ use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq, Statement,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, Reads, RequestId, Seq,
+    Statement,
 };
 use tokio::sync::RwLockReadGuard;
 
@@ -116,9 +117,13 @@ impl<'a> Leader<'a> {
     /// Creates an empty database.
     pub(crate) async fn create(
         &self,
-        create: CreateDatabase,
+        mut create: CreateDatabase,
         request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
+        create
+            .attributes
+            .reads
+            .get_or_insert(self.config.database_reads);
         let name = create.name.clone();
         if let Some(_alone) = self.cluster.alone().await {
             return self
@@ -176,7 +181,10 @@ impl<'a> Leader<'a> {
             jurisdiction: create.jurisdiction,
             replicated: create.replicated,
             size_limit: create.size_limit,
-            attributes: create.attributes,
+            attributes: Attributes {
+                reads: create.attributes.reads.and_then(Reads::unless_default),
+                ..create.attributes
+            },
         };
         let region = self.membership.region_of_leader();
         let created = describe(&*self.catalogue.require()?, &entry, region);

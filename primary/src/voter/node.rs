@@ -21,7 +21,7 @@ use tidemark_protocol::node::{
 };
 use tidemark_protocol::{
     Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
-    Health, Lists, LocalId, Names, NodeId, ReadContract, RequestId, Sql,
+    Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Sql,
 };
 use tokio::time::sleep;
 
@@ -226,6 +226,12 @@ impl Names for Primary {
         entry
             .map(|it| it.attributes.restrictions)
             .unwrap_or_default()
+    }
+
+    fn reads(&self, database: DatabaseId) -> Reads {
+        let catalogue = self.context.catalogue.read();
+        let entry = catalogue.as_ref().and_then(|it| it.get(it.local(database)));
+        entry.map_or(Reads::Fresh, |it| it.attributes.reads.unwrap_or_default())
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

@@ -10,6 +10,7 @@ use crate::id::{DatabaseId, Region};
 use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase, SizeLimit};
 use crate::placement::CellId;
 use crate::position::PAGE_SIZE;
+use crate::reads::Reads;
 use crate::regions::is_jurisdiction;
 
 /// Longest name of a database, in bytes. D1 states none; this one fits a file name.
@@ -72,6 +73,13 @@ pub struct Database {
     /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
+    /// What a read without a bookmark sees. `None` means `session`.
+    #[serde(
+        default,
+        deserialize_with = "Reads::deserialize_stored",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reads: Option<Reads>,
     /// Region of the primary.
     pub running_in_region: String,
     /// Region of the cell's first leader.
@@ -119,6 +127,7 @@ impl From<DatabaseInfo> for Database {
             read_replication: info.replicated.into(),
             size_limit: info.size_limit,
             restrictions: info.restrictions,
+            reads: info.reads,
             running_in_region: info.primary_region.to_string(),
             created_in_region: info.first_region.into(),
             primary_location_hint: info.primary_location_hint,
@@ -162,6 +171,9 @@ pub struct CreateBody {
     /// The maximum file size in bytes. It overrides the cell's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
+    /// What a read without a bookmark sees. It overrides the template's setting and the cell's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<Reads>,
     /// The database to copy the initial content from. D1's route refuses this, because earlier versions would ignore it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<String>,
@@ -192,6 +204,9 @@ pub struct EditBody {
     /// Whether to invalidate all tokens that nodes have minted for the database so far.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rotate_tokens: bool,
+    /// What a read without a bookmark sees. If it is missing, even a `PUT` keeps the old value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<Reads>,
 }
 
 /// Distinguishes `null` from a missing property.
@@ -239,6 +254,7 @@ impl EditBody {
             access: self.access,
             unless_access: self.unless_access,
             rotates_tokens: self.rotate_tokens,
+            reads: self.reads,
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
         })
     }
@@ -337,7 +353,10 @@ impl CreateBody {
         check_size_limit(self.size_limit)?;
         Ok(CreateDatabase {
             size_limit: self.size_limit,
-            attributes: Attributes::default(),
+            attributes: Attributes {
+                reads: self.reads,
+                ..Attributes::default()
+            },
             name,
             primary_location_hint,
             jurisdiction: self.jurisdiction,

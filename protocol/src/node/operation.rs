@@ -14,6 +14,7 @@ use crate::erasure::{Branches, Erasure};
 use crate::id::DatabaseId;
 use crate::pattern::NamePattern;
 use crate::placement::MoveAction;
+use crate::reads::Reads;
 use crate::rights::Right;
 use crate::template::FromTemplate;
 
@@ -207,7 +208,7 @@ pub struct CreateDatabase {
     pub replicated: bool,
     /// The maximum file size in bytes. It overrides the cell's default.
     pub size_limit: Option<u64>,
-    /// The attributes that a branch or an undeleted database inherits.
+    /// The requested or inherited attributes. An empty database without `reads` gets the cell's default.
     pub attributes: Attributes,
 }
 
@@ -228,4 +229,6 @@ pub struct EditDatabase {
     pub unless_access: Option<DatabaseAccess>,
     /// Whether to invalidate the tokens of the database's current token generation.
     pub rotates_tokens: bool,
+    /// What a read without a bookmark sees.
+    pub reads: Option<Reads>,
 }

@@ -19,6 +19,7 @@ use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
 use crate::interactive::{Step, StepResult};
 use crate::placement::CellId;
+use crate::reads::Reads;
 
 /// A voter or a replica.
 pub trait Node: Sql + Admin + Lists + Names + Health + 'static {}
@@ -129,6 +130,12 @@ pub trait Names: Send + Sync {
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
         let _ = database;
         Restrictions::default()
+    }
+
+    /// Looks up a database's setting `reads`, in memory. A node that no longer knows the database returns `fresh`.
+    fn reads(&self, database: DatabaseId) -> Reads {
+        let _ = database;
+        Reads::Session
     }
 
     /// Looks up in memory the UUID of the database that the engine knows by this local id.

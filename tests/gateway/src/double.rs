@@ -236,6 +236,7 @@ fn info(uuid: &str, name: &str) -> DatabaseInfo {
         replicated: true,
         size_limit: None,
         restrictions: Default::default(),
+        reads: None,
         file_size: 8192,
         num_tables: 2,
         primary_region: region(),
@@ -534,6 +535,7 @@ impl Double {
                 replicated: create.replicated,
                 size_limit: create.size_limit,
                 restrictions: Default::default(),
+                reads: None,
                 ..info("aaaaaaaa-0000-7000-8000-000000000001", &create.name)
             };
             state.created.push((create, request));

@@ -140,6 +140,7 @@ fn later_voters_get_the_backup_and_later_nodes_are_monitored() {
     assert!(!settings.contains("backup"), "{settings}");
     for node in ["a.example", "b.example"] {
         let voter = config(&dir, node, Role::Primary);
+        assert_eq!(voter.database_reads.name(), "fresh");
         assert_eq!(voter.backup.unwrap(), Path::new("file:///mnt/backup"));
         let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
         assert_eq!(read(voter.backup_key.unwrap()), read(dir.join(BACKUP_KEY)));

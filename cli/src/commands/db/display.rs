@@ -59,6 +59,7 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
             info.size_limit.map(|it| HumanBytes(it).to_string()),
         ),
         ("access", info.access.map(|it| it.name().to_owned())),
+        ("reads", info.reads.map(|it| it.name().to_owned())),
         ("tables", info.num_tables.map(|it| it.to_string())),
         (
             "leader in",

@@ -1,8 +1,10 @@
-//! `tidemark db edit` changes a database's size limit, or suspends it.
+//! `tidemark db edit` changes a database's size limit or what its reads see, or suspends it.
+
+use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::HumanBytes;
-use tidemark_client::{DatabaseAccess, DatabaseInfo};
+use tidemark_client::{DatabaseAccess, DatabaseInfo, Reads};
 use tidemark_protocol::node::SizeLimit;
 use tidemark_server::config::Size;
 
@@ -22,6 +24,12 @@ pub(super) struct Args {
     #[arg(long, group = "change", value_parser = PossibleValuesParser::new(["full", "read", "none"])
         .try_map(|name| serde_json::from_value::<DatabaseAccess>(name.into())))]
     access: Option<DatabaseAccess>,
+    /// Where reads without a bookmark run: 'session' at any node, or 'fresh' at the leader, which misses no write
+    #[arg(long, group = "change")]
+    reads: Option<Reads>,
+    /// How long to wait until every node confirms --reads
+    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = humantime::parse_duration)]
+    wait: Duration,
 }
 
 pub(super) fn parse_size_limit(text: &str) -> anyhow::Result<SizeLimit> {
@@ -59,8 +67,21 @@ impl Databases {
                 }
             });
         }
+        if let Some(reads) = args.reads {
+            edited = with_spinner(
+                "asking the leader",
+                self.client.set_reads(&found.uuid, reads),
+            )
+            .await?;
+            lines.push(format!("{name} has {} reads", reads.name()));
+        }
         (edited.file_size, edited.num_tables) = (found.file_size, found.num_tables);
-        self.print(&edited, lines.join("\n"))
+        self.print(&edited, lines.join("\n"))?;
+        if let Some(reads) = args.reads {
+            let confirmed = self.confirm_reads(&found.uuid, reads, args.wait);
+            with_spinner("waiting for all nodes", confirmed).await?;
+        }
+        Ok(())
     }
 }
 

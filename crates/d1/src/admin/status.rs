@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::metrics::Route;
-use tidemark_protocol::Region;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
+use tidemark_protocol::{DatabaseId, Reads, Region, Right};
 
 use super::map::put_neighbours_first;
 use crate::api::Shared;
@@ -27,6 +27,14 @@ struct Status {
     cell_id: Option<CellId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<String>,
+    /// The setting that this node applies to the database in `reads_of`. It is `null` if the node does not know that database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reads: Option<Option<Reads>>,
+}
+
+#[derive(Deserialize)]
+struct StatusQuery {
+    reads_of: DatabaseId,
 }
 
 #[derive(Deserialize)]
@@ -40,12 +48,24 @@ pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
     let caller = &gateway.caller(Route::Status, &head);
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
-        let status = async { Ok(caller.status().await) };
+        let mut reads = None;
+        if let Ok(Query(StatusQuery { reads_of })) = Query::<StatusQuery>::try_from_uri(&head.uri) {
+            caller.check(reads_of, Right::Administer)?;
+            let known = gateway.names.resolve(&reads_of.to_string());
+            reads = Some(known.map(|it| gateway.names.reads(it)));
+        }
+        let status = async {
+            Ok(match reads {
+                Some(_) => gateway.health.summary().await,
+                None => caller.status().await,
+            })
+        };
         let status = Status {
             status: options.within_deadline(status).await?,
             refused: gateway.health.refused(),
             cell_id: gateway.directory.cells().map(|cells| cells.own),
             parent: gateway.health.parent(),
+            reads,
         };
         Ok(envelope::success(&status, None))
     };

@@ -5,5 +5,6 @@ import "./token.js";
 import "./nodes.js";
 import "./navigation.js";
 import "./create.js";
+import "./reads.js";
 import "./deleted.js";
 import "./files.js";

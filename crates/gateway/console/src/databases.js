@@ -101,7 +101,7 @@ function show() {
     else button.removeAttribute("aria-current");
     const size = sizes.get(uuid);
     const known = size ? `${bytes(size.file_size)}, ${counted(size.num_tables, "table")}` : position ? `at ${count(position.seq)}` : "";
-    say(detail, damaged ? `damaged: ${damaged}` : [known, SUSPENDED[size?.access]].filter(Boolean).join(", "));
+    say(detail, damaged ? `damaged: ${damaged}` : [known, size?.reads && `${size.reads} reads`, SUSPENDED[size?.access]].filter(Boolean).join(", "));
     const rates = (cluster.databaseRates.get(uuid) ?? []).slice(-CURVE_POINTS);
     const newest = rates.at(-1) ?? 0;
     say(now, newest > 0 ? `${rate(newest)}/s` : "");

@@ -2,6 +2,7 @@
 //!
 //! A GET reads at the receiving node, through its cache of query results. A POST runs as a transaction at the leader, so that its
 //! `require` checks never see stale data. Both are retried if the cached definition of the statement turns out to be outdated.
+//! If the database's reads are `fresh`, a GET without a bookmark goes to the leader too.
 //!
 //! The retry of a committed write must succeed, even if a migration has since removed or changed the statement. So before refusing a
 //! write, the node checks whether its request id has already committed.
@@ -27,8 +28,8 @@ use tidemark_gateway::usage;
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, ReadContract, RequestId,
-    Right, Statement, failure_texts,
+    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, ReadContract, Reads,
+    RequestId, Right, Statement, failure_texts,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
@@ -82,6 +83,8 @@ pub(crate) async fn run(
         caller.check_freshness(options.freshness)?;
         options.form = ValueForm::Exact;
         let is_post = head.method == Method::POST;
+        let names_no_contract =
+            options.read == ReadContract::Primary && options.freshness == Freshness::Any;
         let arguments = if is_post {
             (options.read, options.freshness) = (ReadContract::Primary, Freshness::Any);
             read_body(body, &options).await?
@@ -97,6 +100,7 @@ pub(crate) async fn run(
             name: &name,
             arguments,
             is_post,
+            is_plain_read: names_no_contract && options.read == ReadContract::FirstUnconstrained,
         };
         gateway
             .route(caller, Some(&user.database))
@@ -138,6 +142,8 @@ struct Call<'r> {
     /// A JSON object.
     arguments: Bytes,
     is_post: bool,
+    /// Whether this is a GET that names no bookmark and no freshness, so that the database's setting `reads` applies.
+    is_plain_read: bool,
 }
 
 /// A statement definition with its arguments bound.
@@ -179,6 +185,11 @@ impl Routable for Call<'_> {
         trace::database(database);
         self.caller.check(database, Right::Read)?;
         self.caller.check_rate(database)?;
+        let mut options = *options;
+        if self.is_plain_read && gateway.names.reads(database) == Reads::Fresh {
+            options.read = ReadContract::Primary;
+        }
+        let options = &options;
         let mut guess = gateway.apps.definitions.guess(user, self.name);
         for _ in 0..TRIES_MAX {
             let is_guess = guess.is_some();

@@ -17,7 +17,7 @@ use tidemark_host::DiskPath;
 use tidemark_host::budget::Sizes;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::render::AnswerBounds;
-use tidemark_protocol::{NodeId, Region, Regions};
+use tidemark_protocol::{NodeId, Reads, Region, Regions};
 use tidemark_replication::DatabaseConfig;
 use tidemark_watch::{ChangesConfig, QueriesConfig};
 
@@ -351,6 +351,12 @@ settings! {
     /// A write that would make it larger fails with SQLITE_FULL. Give all voters the same size.
     #[arg(long, env = "TIDEMARK_DATABASE_SIZE", value_name = "SIZE")]
     database_size: Size => database_bytes: Option<u64> = None, number in 64 << 10..=u64::MAX;
+
+    /// What reads without a bookmark see in a new database [default: session]
+    ///
+    /// With 'fresh' they go to the leader, and see every acknowledged write. Give all voters the same value.
+    #[arg(long, env = "TIDEMARK_DATABASE_READS", value_name = "READS", hide_short_help = true)]
+    database_reads: Reads => database_reads: Reads = Reads::Session;
 
     /// Growth of the log between checkpoints [default: 256MiB]
     #[arg(long, env = "TIDEMARK_CHECKPOINT_EVERY", value_name = "SIZE")]

@@ -486,3 +486,25 @@ async fn released_require_that_cannot_fail_runs_with_one_warning() {
         async || Some(voter.log().matches("can never fail").count()).filter(|it| *it > 0);
     assert_eq!(wait::soon("the voter warns", warnings).await, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_answers_a_call_without_a_bookmark_if_reads_are_fresh() {
+    let site = Site::start(&[("ENAM", 1)], &[]).await;
+    let token = site.token("ada");
+    let any_state = [("x-d1-bookmark", "first-unconstrained")];
+    for (reads, headers, role) in [
+        ("session", &any_state[..0], "/replica/"),
+        ("fresh", &any_state[..0], "/primary/"),
+        ("fresh", &any_state[..], "/replica/"),
+    ] {
+        site.as_owner(Method::PATCH, "notes", json!({ "reads": reads }))
+            .await;
+        wait::soon("the expected node answers", async || {
+            let args = json!({ "list": "ours" });
+            let reply = call(site.replica(), &token, "GET notes/notes", args, headers).await;
+            let served_by = reply.header("tidemark-served-by")?;
+            (reply.status == 200 && served_by.contains(role)).then_some(())
+        })
+        .await;
+    }
+}

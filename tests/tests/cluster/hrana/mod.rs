@@ -1,6 +1,7 @@
 //! Hrana, the protocol of libSQL's clients: the bytes that they exchange with a node.
 
 mod connection;
+mod reads;
 mod rust;
 mod socket;
 mod transactions;

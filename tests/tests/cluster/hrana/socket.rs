@@ -11,11 +11,11 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use super::wire::{pipeline, with_shop};
 
-struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
+pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Socket {
     /// Connects, says hello, and opens stream 0.
-    async fn open(node: &Node) -> Self {
+    pub(super) async fn open(node: &Node) -> Self {
         let url = format!("ws://{}/db/shop/", node.address());
         let mut request = url.into_client_request().expect("a URL");
         // A proxy may add this header to the upgrade request. It must not become the request id of the socket's writes.
@@ -49,7 +49,7 @@ impl Socket {
     }
 
     /// Sends all requests at once. Returns the answers in the order of the requests.
-    async fn ask(&mut self, requests: &[Value]) -> Vec<Value> {
+    pub(super) async fn ask(&mut self, requests: &[Value]) -> Vec<Value> {
         for (id, request) in requests.iter().enumerate() {
             self.0.feed(numbered(id, request)).await.expect("send");
         }
@@ -72,7 +72,7 @@ fn of_stream(kind: &str, stream: u32) -> Value {
     json!({ "type": kind, "stream_id": stream })
 }
 
-fn execute(sql: &str) -> Value {
+pub(super) fn execute(sql: &str) -> Value {
     json!({ "type": "execute", "stream_id": 0, "stmt": { "sql": sql } })
 }
 
