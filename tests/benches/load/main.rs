@@ -6,7 +6,7 @@
 mod connection;
 mod crowd;
 #[allow(dead_code, reason = "only the suite `faults` judges each answer")]
-#[path = "../faults/overload/loads.rs"]
+#[path = "../../tests/faults/overload/loads.rs"]
 mod heavy;
 mod overload;
 mod point_read;
