@@ -303,6 +303,12 @@ fn an_export_is_refused_only_if_its_data_depends_on_results_that_differ_in_the_t
     let other = "CREATE TABLE y(a); CREATE INDEX yi ON y(date(a)); CREATE VIRTUAL TABLE yf USING fts5(a, content='')";
     let contentless = "CREATE VIRTUAL TABLE f USING fts5(day, content=''); INSERT INTO f(rowid, day) SELECT 1, date(x) FROM t;
         CREATE TRIGGER feed AFTER INSERT ON t BEGIN INSERT INTO f(rowid, day) VALUES (new.rowid, date(new.x)); END";
+    let through_view = contentless.replace("date(new.x)", "(SELECT day FROM days WHERE x = new.x)");
+    let through_view =
+        format!("CREATE VIEW days AS SELECT x, date(x) AS day FROM t; {through_view}");
+    let other_text = contentless
+        .replace("content=''", "content=t")
+        .replace("day", "x");
     let ordinary = "CREATE INDEX i ON t(date(x)); CREATE TABLE empty(x, day AS (date(x)));
         CREATE VIRTUAL TABLE f USING fts5(x, content=t); INSERT INTO f(f) VALUES ('rebuild')";
     let in_old_cell = Options::default();
@@ -314,7 +320,14 @@ fn an_export_is_refused_only_if_its_data_depends_on_results_that_differ_in_the_t
         (new, Node::with(&in_old_cell)),
     ] {
         let file = |sql: &str| export(&source(&format!("{VISITS}; {sql}")));
-        for sql in [GENERATED, STORED, VIEWED, contentless] {
+        for sql in [
+            GENERATED,
+            STORED,
+            VIEWED,
+            contentless,
+            &through_view,
+            &other_text,
+        ] {
             expect_refusal(&mut target, &file(sql), "would compute other results");
         }
         import(&mut target, &file(ordinary));

@@ -44,17 +44,27 @@ pub(super) fn groups_of_table(sql: &str) -> u16 {
     columns.iter().fold(0, |all, it| all | groups_called(it.1))
 }
 
-/// Returns the groups of functions that a trigger calls in the statements that insert into `table`.
-pub(super) fn groups_of_inserts(trigger: &str, table: &str) -> u16 {
+/// Returns the groups of functions that a trigger calls in the statements that insert into `table`, also through views.
+pub(super) fn groups_of_inserts(trigger: &str, table: &str, definitions: &Definitions) -> u16 {
     let (mut groups, mut start) = (0, None);
     for (token, next) in tokens(trigger).zip(tokens(trigger).skip(1)) {
         if token.is("INTO") && unquoted(next.text).eq_ignore_ascii_case(table) {
             start = Some(next.end());
         } else if let Some(start) = start.take_if(|_| token.is(";")) {
-            groups |= groups_called(&trigger[start..token.start]);
+            let values = &trigger[start..token.start];
+            groups |= groups_called(values) | groups_in_views(values, definitions);
         }
     }
     groups
+}
+
+fn groups_in_views(sql: &str, definitions: &Definitions) -> u16 {
+    let is_view = |name: &str| {
+        let definition = definitions.get(&unquoted(name).to_ascii_lowercase());
+        definition.is_some_and(|it| it.starts_with("CREATE VIEW"))
+    };
+    let views = tokens(sql).filter(|it| is_view(it.text));
+    views.fold(0, |all, it| all | groups_of_content(it.text, definitions))
 }
 
 /// Returns each generated column's name in lower case, and its expression.

@@ -88,62 +88,72 @@ impl Check<'_> {
         }
         let old = old.for_search();
         for table in tables {
-            match fts5_option(&table.sql, "content").as_deref() {
-                None => {}
-                Some("") => self.check_contentless(table, old)?,
-                Some(_) => self.check_content(table, &definitions, old)?,
-            }
+            self.check_index(table, &definitions, old)?;
         }
         Ok(())
     }
 
-    /// A contentless index has no text to compare, so it is judged by the triggers that must compute that text again to delete a row.
-    fn check_contentless(&self, table: &VirtualTable, old: OldGroups) -> Result<(), Failure> {
-        let deletes_by_id =
-            fts5_option(&table.sql, "contentless_delete").is_some_and(|it| it == "1");
-        if deletes_by_id || self.count_indexed_rows(&table.name)? == 0 {
-            return Ok(());
-        }
-        let mut rows = self
-            .0
-            .prepare("SELECT sql FROM sqlite_schema WHERE type = 'trigger'")?;
-        while rows.step().map_err(|code| self.0.classify_error(code))? == Step::Row {
-            let trigger = rows.text(0).unwrap_or_default();
-            if old.switches(groups_of_inserts(&trigger, &table.name)) {
-                return Err(mismatch(&table.name));
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks an FTS5 index whose content is another table or a view.
-    fn check_content(
+    /// Checks an FTS5 index that does not store its own text.
+    fn check_index(
         &self,
         table: &VirtualTable,
         definitions: &Definitions,
         old: OldGroups,
     ) -> Result<(), Failure> {
-        let groups = groups_of_content(&table.sql, definitions);
-        if groups == 0 || self.count_indexed_rows(&table.name)? == 0 {
+        let VirtualTable { name, sql, .. } = table;
+        let Some(content) = fts5_option(sql, "content") else {
+            return Ok(());
+        };
+        let deletes_by_id = fts5_option(sql, "contentless_delete").is_some_and(|it| it == "1");
+        if deletes_by_id || self.count_indexed_rows(name)? == 0 {
             return Ok(());
         }
-        if old.switches(groups) && self.has_other_values(&table.name, old)? {
-            return Err(mismatch(&table.name));
+        let triggers_switch = old.switches(self.groups_of_triggers(name, definitions)?);
+        let groups = groups_of_content(sql, definitions);
+        if !content.is_empty() && (groups != 0 || triggers_switch) {
+            if old.switches(groups) && self.has_other_values(name, old)? {
+                return Err(mismatch(name));
+            }
+            if self.matches_or_is_rebuilt(name)? {
+                return Ok(());
+            }
         }
-        let name = quoted(&table.name);
+        // The indexed text is unknown, and the triggers must compute it again to delete a row.
+        match triggers_switch {
+            true => Err(mismatch(name)),
+            false => Ok(()),
+        }
+    }
+
+    fn groups_of_triggers(&self, table: &str, definitions: &Definitions) -> Result<u16, Failure> {
+        let sql = "SELECT sql FROM sqlite_schema WHERE type = 'trigger'";
+        let (mut rows, mut groups) = (self.0.prepare(sql)?, 0);
+        while rows.step().map_err(|code| self.0.classify_error(code))? == Step::Row {
+            groups |= groups_of_inserts(&rows.text(0).unwrap_or_default(), table, definitions);
+        }
+        Ok(groups)
+    }
+
+    /// Rebuilds an index that matches its content only under the other results. Returns false if it matches under none, because it
+    /// holds other text or fewer rows on purpose.
+    fn matches_or_is_rebuilt(&self, table: &str) -> Result<bool, Failure> {
+        let name = quoted(table);
         let check = format!("INSERT INTO main.{name}({name}, rank) VALUES ('integrity-check', 1)");
         let matches = || {
             self.unless_invalid(self.query(&check))
                 .map(|it| it.is_some())
         };
+        if matches()? {
+            return Ok(true);
+        }
         let matches_with = |old| self.0.0.with_old_groups(old, matches);
-        // An index that matches under no results holds other text or fewer rows on purpose.
-        if !matches()? && (matches_with(FUNCTION_GROUPS)? || matches_with(0)?) {
+        let is_switched = matches_with(FUNCTION_GROUPS)? || matches_with(0)?;
+        if is_switched {
             self.query(&format!(
                 "INSERT INTO main.{name}({name}) VALUES ('rebuild')"
             ))?;
         }
-        Ok(())
+        Ok(is_switched)
     }
 
     fn definitions(&self) -> Result<Definitions, Failure> {
