@@ -192,17 +192,10 @@ impl Client {
 
     /// Sets what a read without a bookmark sees. Other nodes than the leader may learn of the change after this returns.
     pub async fn set_reads(&self, name_or_uuid: &str, reads: Reads) -> Result<DatabaseInfo, Error> {
-        let edited = self
-            .edit(name_or_uuid, &serde_json::json!({ "reads": reads }))
-            .await?;
-        if edited.reads.unwrap_or_default() != reads {
-            let text = format!(
-                "database '{}' exists, but 'reads' was not set, because its leader runs a version before 0.4.0: upgrade the nodes, and then set it",
-                edited.name
-            );
-            return Err(Error::failed(FailureKind::BadRequest, text));
-        }
-        Ok(edited)
+        let change = serde_json::json!({ "reads": reads });
+        let is_set = |it: &DatabaseInfo| it.reads.unwrap_or_default() == reads;
+        let if_ignored = "exists, but 'reads' was not set, because its leader runs a version before 0.4.0: upgrade the nodes, and then set it";
+        self.edit(name_or_uuid, &change, is_set, if_ignored).await
     }
 
     /// Sets a database's maximum file size in bytes. `None` restores the default of its cell.
@@ -211,17 +204,10 @@ impl Client {
         name_or_uuid: &str,
         bytes: Option<u64>,
     ) -> Result<DatabaseInfo, Error> {
-        let edited = self
-            .edit(name_or_uuid, &serde_json::json!({ "size_limit": bytes }))
-            .await?;
-        if edited.size_limit != bytes {
-            let text = format!(
-                "database '{}' exists, but its size limit was not set, because its leader runs a version before 0.3.0: upgrade the nodes, and then set it",
-                edited.name
-            );
-            return Err(Error::failed(FailureKind::BadRequest, text));
-        }
-        Ok(edited)
+        let change = serde_json::json!({ "size_limit": bytes });
+        let is_set = |it: &DatabaseInfo| it.size_limit == bytes;
+        let if_ignored = "exists, but its size limit was not set, because its leader runs a version before 0.3.0: upgrade the nodes, and then set it";
+        self.edit(name_or_uuid, &change, is_set, if_ignored).await
     }
 
     /// Suspends or resumes a database. Suspension limits all tokens except those that may administer the database.
@@ -230,28 +216,31 @@ impl Client {
         name_or_uuid: &str,
         access: DatabaseAccess,
     ) -> Result<DatabaseInfo, Error> {
-        let edited = self
-            .edit(name_or_uuid, &serde_json::json!({ "access": access }))
-            .await?;
-        if edited.access.unwrap_or_default() != access {
-            let text = format!(
-                "database '{}' was not suspended, because its leader runs a version before 0.3.0: upgrade the nodes",
-                edited.name
-            );
-            return Err(Error::failed(FailureKind::BadRequest, text));
-        }
-        Ok(edited)
+        let change = serde_json::json!({ "access": access });
+        let is_set = |it: &DatabaseInfo| it.access.unwrap_or_default() == access;
+        let if_ignored =
+            "was not suspended, because its leader runs a version before 0.3.0: upgrade the nodes";
+        self.edit(name_or_uuid, &change, is_set, if_ignored).await
     }
 
+    /// Changes a setting, and checks the answer with `is_set`, because an older leader ignores settings that it does not know.
+    /// `if_ignored` is the error text after the database's name.
     async fn edit(
         &self,
         name_or_uuid: &str,
         change: &serde_json::Value,
+        is_set: impl FnOnce(&DatabaseInfo) -> bool + Send,
+        if_ignored: &str,
     ) -> Result<DatabaseInfo, Error> {
         let path = self.database_path(name_or_uuid, None)?;
         let mut call = self.new_call(Method::PATCH, path, Effect::Possible);
         call.body = Some(change.to_string().into());
-        self.call(&call).await?.result()
+        let edited: DatabaseInfo = self.call(&call).await?.result()?;
+        if !is_set(&edited) {
+            let text = format!("database '{}' {if_ignored}", edited.name);
+            return Err(Error::failed(FailureKind::BadRequest, text));
+        }
+        Ok(edited)
     }
 
     /// Creates a database from the current or a past state of `source`, a name or UUID. From then on the two are independent. The
