@@ -192,7 +192,11 @@ impl Archive {
                 Ok(remove_marker(&marker)?)
             });
             if let Err(error) = written {
-                tracing::error!(%database, %error, "no image for the history of a database");
+                if matches!(error, HistoryError::Busy) {
+                    tracing::debug!(%database, "an image is aborted: its database is closing");
+                } else {
+                    tracing::error!(%database, %error, "no image for the history of a database");
+                }
                 // The next transaction finds the marker, and restarts the history.
                 shared.record_gap(database, clock.unix_ms());
             }
