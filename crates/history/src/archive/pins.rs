@@ -85,6 +85,17 @@ impl RetentionPins {
         awaited.map(|(_, origin)| *origin).collect()
     }
 
+    /// Whether `database` is a branch that was requested in the last minutes, and `present` is its first state.
+    pub(super) fn is_new_branch(&self, database: LocalId, present: Position) -> bool {
+        let requested = self.requested();
+        let listed = self.listed.borrow();
+        listed.iter().flatten().any(|(branch, origin)| {
+            *branch == database
+                && origin.first() == present
+                && requested.iter().any(|(pinned, _)| pinned == origin)
+        })
+    }
+
     /// Returns the links that lead to the history of `parent`.
     pub(super) fn links_to(&self, parent: LocalId) -> Vec<Link> {
         let [first, last] = [0, u8::MAX].map(|byte| (parent, LocalId::from_bytes([byte; 16])));

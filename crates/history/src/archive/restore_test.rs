@@ -298,6 +298,10 @@ impl Archive {
             && let Err(error) = history.check_newest(present)
             && self.shared.gaps.load(Ordering::Acquire) == gaps
         {
+            // A voter installs its copy of a large branch before it begins the branch's history.
+            if self.pins.is_new_branch(database, present) {
+                return Err(TestError::Inconclusive(HistoryError::Busy));
+            }
             let state = Some((present, self.now_ms()));
             let is_newest = true;
             return Err(TestError::from(TestFailure {

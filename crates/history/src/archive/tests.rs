@@ -10,6 +10,7 @@ use tidemark_engine::Options;
 use tidemark_host::TempDir;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::Incarnation;
+use tidemark_protocol::catalogue::Origin;
 
 use super::{FOLDER, history_is_whole};
 use crate::test_voter::{INSERT, TABLE, Voter, open_archive};
@@ -31,6 +32,29 @@ async fn idle_database_is_in_the_history_as_well() {
     assert!(history_is_whole(&folder).unwrap());
     let newest = archive.read(id, |history| Ok(history.stretches().last().copied()));
     assert_eq!(newest.await.unwrap().unwrap().restorable, Some(position));
+}
+
+/// A false alarm would suspend pruning, and its marker would keep the branch from linking to its parent's history.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_test_is_inconclusive_for_a_new_branch_without_a_history() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let (parent, branch) = (voter.create(None).await, voter.create(None).await);
+    let (archive, id) = (&voter.archive, branch.id());
+    // Like a copy, the branch gets its content without a recorded transaction and without a gap.
+    archive.shared.pause(true);
+    let origin = Origin {
+        database: parent.id(),
+        position: voter.write(&branch, TABLE).await,
+    };
+    archive.shared.pause(false);
+    archive.pins.set_branches(vec![(id, origin)]);
+    archive.pins.request(origin);
+    assert_eq!(archive.restore_test(&*voter, id).await, None);
+    assert!(!archive.directory(id).exists());
+
+    archive.pins.clear_temporary_pins();
+    assert_eq!(archive.restore_test(&*voter, id).await, Some(false));
 }
 
 /// A write burst must not leave a gap in the history, or the database could not be undeleted.

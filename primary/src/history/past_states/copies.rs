@@ -139,6 +139,8 @@ impl PastStates {
         let requests = self.databases.context.on_sql_thread(requests).await?;
         requests.map_err(|error| failed(error.to_string()))?;
         drop(empty);
+        // The pin also tells the restore test that the branch may have no history yet.
+        archive.pins.request(origin);
         self.databases
             .replace(reservation, copy)
             .await
