@@ -128,7 +128,7 @@ impl Gateway {
             names: node.clone(),
             health: node.clone(),
             admission: Admission::new(limits, &environment),
-            start_queue: StartQueue::new(budget.sql_turns.size()),
+            start_queue: StartQueue::new(budget.cores()),
             sockets,
             running: RunningRequests::new(&config.urls),
             compressor: Compressor::new(

@@ -63,6 +63,9 @@ use crate::start_queue::StartQueue;
 /// How long to wait after a failed accept: out of file descriptors, most likely.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The pause before each new connection while memory is short. Accepting never stops, because the next one may be a voter's.
+const LOW_MEMORY_DELAY: Duration = Duration::from_millis(10);
+
 /// How long open connections are still served after accepting stops, so that new ones can send their first request.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -128,7 +131,7 @@ pub async fn serve<L: Listen>(
         voter: VoterConnection::default(),
     };
     // Handshakes have a queue of their own, so that a voter's new connection does not wait behind the requests of a crowd.
-    let handshakes = StartQueue::new(budget.sql_turns.size());
+    let handshakes = StartQueue::new(budget.cores());
     let stopping = Arc::clone(&service.stopping);
     let farewell = async {
         stop.cancelled().await;
@@ -209,6 +212,9 @@ pub async fn serve<L: Listen>(
 async fn accept<L: Listen>(listener: &L, budget: &Budget) -> io::Result<(L::Io, Permit)> {
     let permit = budget.connections.reserve(1).await;
     budget.file_handles.wait_to_accept().await;
+    if !budget.admits_connection() {
+        sleep(LOW_MEMORY_DELAY).await;
+    }
     Ok((listener.accept().await?, permit))
 }
 
@@ -267,7 +273,7 @@ impl Service {
             .size_hint()
             .exact()
             .is_none_or(|bytes| bytes > SMALL_INPUT_BYTES_MAX as u64);
-        let grows_buffer = is_long && request.version() < Version::HTTP_2;
+        let is_http1 = request.version() < Version::HTTP_2;
         let mut response = match crc::check_request(request) {
             Arrival::Client(mut request) => {
                 if transport == Some(Transport::Encrypted) {
@@ -308,11 +314,13 @@ impl Service {
             let mut slot = self.slot.lock();
             (slot.connection, slot.socket) = (None, Some(permit.clone()));
         }
-        if grows_buffer
-            && self.dispatch.budget().should_shrink_buffers()
+        // Closing makes room for the connections that wait. It is also the only way to free a read buffer that has grown.
+        let budget = self.dispatch.budget();
+        if is_http1
+            && (budget.has_too_many_connections() || (is_long && budget.should_shrink_buffers()))
+            && !is_for_consensus
             && !self.slot.lock().has_served_node
         {
-            // Memory is low, and only closing the connection frees the read buffer that this request has grown.
             response.headers_mut().entry(CONNECTION).or_insert(CLOSE);
         }
         if self.stopping.load(Ordering::Acquire) {

@@ -257,6 +257,11 @@ impl Budget {
         Arc::new(sizes.into())
     }
 
+    /// Returns the number of cores that the pools were sized for.
+    pub fn cores(&self) -> usize {
+        self.sql_turns.size()
+    }
+
     /// Bounds the sum of all pools by the memory of the process, which `resident` measures. Call it once.
     pub fn limit_memory(&self, memory_bytes: usize, resident: fn() -> Option<u64>) {
         let request_pools = [

@@ -115,15 +115,17 @@ async fn stop_cuts_what_does_not_finish() {
 }
 
 #[tokio::test]
-async fn connection_over_the_bound_waits_for_another_to_close() {
+async fn connection_over_the_bound_waits_until_another_has_had_an_answer() {
     let server = Server::leading_within(|sizes| sizes.connections = 1).await;
     let mut first = server.connect().await;
-    first.write_all(HEALTH.as_bytes()).await.unwrap();
-    assert!(healthy(&mut first).await);
     let mut second = server.connect().await;
     second.write_all(HEALTH.as_bytes()).await.unwrap();
     let early = timeout(Duration::from_millis(50), second.read(&mut [0; 1])).await;
     assert!(early.is_err(), "served beyond the bound");
+    first.write_all(HEALTH.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    in_time(first.read_to_string(&mut answer)).await.unwrap();
+    assert!(answer.contains("connection: close\r\n"), "{answer}");
     drop(first);
     assert!(healthy(&mut second).await);
 }

@@ -11,12 +11,14 @@
 //! | a request | an eighth (at most 128 MiB), plus what running requests may still allocate | while few requests run |
 //! | a request that joins a long queue | the same, but the running requests count a third more | while few requests run |
 //! | an idle connection's buffer | three eighths (at most 256 MiB) | up to one connection for each mebibyte |
-//! | more input from a client | an eighth (at most 128 MiB) | up to one connection for each mebibyte |
+//! | more input from a client, or another connection | an eighth (at most 128 MiB) | up to one connection for each mebibyte |
 
 use super::{Budget, MIB};
 
 /// The estimated memory that a small write uses until it reaches the Raft log, the replicas and the archive.
 const REQUEST_BYTES: usize = 128 << 10;
+/// The estimated memory of an HTTP connection: its task and its buffers.
+const CONNECTION_BYTES: usize = 32 << 10;
 /// The estimated number of copies made of a write request's body while it is processed.
 const BODY_COPIES: usize = 8;
 /// Requests skip the memory check while their total estimated memory is below the limit divided by this.
@@ -39,7 +41,7 @@ pub(super) enum Demand {
     LongQueue(Requests),
     /// A connection keeps an enlarged buffer between its requests.
     IdleBuffer { connections: usize },
-    /// A client keeps sending before it has had an answer.
+    /// A client connects, or keeps sending before it has had an answer.
     Input { connections: usize },
 }
 
@@ -129,6 +131,27 @@ impl Budget {
             memory.record_use(bytes, false);
         }
         let connections = self.connections.used() + self.sockets.used();
+        self.verdict(Demand::Input { connections }) != Verdict::Refused
+    }
+
+    /// Counts a new HTTP connection, and returns whether there is enough memory for it.
+    pub fn admits_connection(&self) -> bool {
+        if let Some(memory) = self.scans.memory.get() {
+            memory.record_use(CONNECTION_BYTES, false);
+        }
+        self.has_memory_for(self.connections.used())
+    }
+
+    /// Whether new HTTP connections have to wait, so that open ones should close after their next answer.
+    #[inline]
+    pub fn has_too_many_connections(&self) -> bool {
+        let connections = self.connections.used();
+        connections == self.connections.size() || !self.has_memory_for(connections)
+    }
+
+    /// WebSockets are left out of the count, so that a node that is full of them still serves its few HTTP clients at full speed.
+    #[inline]
+    fn has_memory_for(&self, connections: usize) -> bool {
         self.verdict(Demand::Input { connections }) != Verdict::Refused
     }
 
@@ -241,6 +264,20 @@ mod tests {
         assert_eq!(refusals(449, 513, 65, 0), [true; 4]);
         let _polls = budget.long_polls.reserve_anyway(Holder::NODE, 2000);
         assert_eq!(refusals(400, 3000, 2100, 0), [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_crowd_of_connections_makes_the_node_measure_and_a_few_are_always_admitted() {
+        let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
+        budget.limit_memory(512 * MIB, || Some(449 << 20));
+        let _sockets = budget.sockets.reserve_anyway(Holder::NODE, 5000);
+        let _few = budget.connections.try_reserve(512);
+        let another = budget.connections.try_reserve(1);
+        let admitted = (0..1000).take_while(|_| budget.admits_connection());
+        assert_eq!(admitted.count(), 127);
+        assert!(budget.has_too_many_connections());
+        drop(another);
+        assert!(budget.admits_connection() && !budget.has_too_many_connections());
     }
 
     #[test]
