@@ -11,7 +11,8 @@
 //! | a request | an eighth (at most 128 MiB), plus what running requests may still allocate | while few requests run |
 //! | a request that joins a long queue | the same, but the running requests count a third more | while few requests run |
 //! | an idle connection's buffer | three eighths (at most 256 MiB) | up to one connection for each mebibyte |
-//! | more input from a client, or another connection | an eighth (at most 128 MiB) | up to one connection for each mebibyte |
+//! | another HTTP connection | a quarter (at most 192 MiB) | up to one connection for each mebibyte |
+//! | more input from a client | an eighth (at most 128 MiB) | up to one connection for each mebibyte |
 
 use super::{Budget, MIB};
 
@@ -41,7 +42,9 @@ pub(super) enum Demand {
     LongQueue(Requests),
     /// A connection keeps an enlarged buffer between its requests.
     IdleBuffer { connections: usize },
-    /// A client connects, or keeps sending before it has had an answer.
+    /// A client connects, or keeps its connection after an answer.
+    Connection { connections: usize },
+    /// A client keeps sending before it has had an answer.
     Input { connections: usize },
 }
 
@@ -90,12 +93,15 @@ pub(super) fn decide(demand: Demand, used: usize, limit: usize) -> Verdict {
         Demand::Request(_, MIB..) => Verdict::Exempt,
         Demand::Request(all, body_bytes) => within_quarters(4, all, body_bytes),
         Demand::LongQueue(all) => within_quarters(3, all, 0),
-        Demand::IdleBuffer { connections } | Demand::Input { connections }
+        Demand::IdleBuffer { connections }
+        | Demand::Connection { connections }
+        | Demand::Input { connections }
             if connections <= limit / MIB =>
         {
             Verdict::Exempt
         }
         Demand::IdleBuffer { .. } => admit_if(free >= (limit / 8 * 3).min(256 * MIB)),
+        Demand::Connection { .. } => admit_if(free >= (limit / 4).min(192 * MIB)),
         Demand::Input { .. } => admit_if(free >= headroom),
     }
 }
@@ -152,7 +158,7 @@ impl Budget {
     /// WebSockets are left out of the count, so that a node that is full of them still serves its few HTTP clients at full speed.
     #[inline]
     fn has_memory_for(&self, connections: usize) -> bool {
-        self.verdict(Demand::Input { connections }) != Verdict::Refused
+        self.verdict(Demand::Connection { connections }) != Verdict::Refused
     }
 
     /// Admits or rejects `demand` using the last memory measurement.
@@ -269,7 +275,7 @@ mod tests {
     #[test]
     fn a_crowd_of_connections_makes_the_node_measure_and_a_few_are_always_admitted() {
         let budget = Budget::new(Sizes::within(512 * MIB, 10_000, 1));
-        budget.limit_memory(512 * MIB, || Some(449 << 20));
+        budget.limit_memory(512 * MIB, || Some(385 << 20));
         let _sockets = budget.sockets.reserve_anyway(Holder::NODE, 5000);
         let _few = budget.connections.try_reserve(512);
         let another = budget.connections.try_reserve(1);
