@@ -2,6 +2,9 @@
 //!
 //! Connections to one server tend to die together, as when a NAT restarts. So when a request finds its connection dead, the client
 //! drops its idle connections to that server, and a retry gets a new one.
+//!
+//! The client opens only [`CONNECTING_MAX`] connections to a server at a time. Thousands of TLS handshakes at once would all miss their
+//! timeout. Further requests wait for their turn, or for a connection that becomes idle.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -24,9 +27,17 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tidemark_host::budget::Reservation;
 use tidemark_host::{Address, Connector, Io};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tower::Service;
 use tracing::warn;
+
+const CONNECTING_MAX: usize = 128;
+
+tokio::task_local! {
+    /// Set while a request is polled. If the request gets an idle connection, hyper goes on connecting in a task that lacks this.
+    static IN_REQUEST: ();
+}
 
 /// An HTTP response with a streaming body.
 pub type Answer = Response<Incoming>;
@@ -111,13 +122,9 @@ where
     }
 
     fn build(connector: Arc<dyn Connector>, options: HttpOptions, is_patient: bool) -> Self {
-        let dial = Dialer {
+        let pools = Arc::new(HyperPools::<B> {
             connector,
             is_patient,
-            connect_wait: options.connect_wait,
-        };
-        let pools = Arc::new(HyperPools::<B> {
-            dial,
             options,
             clients: Mutex::default(),
         });
@@ -128,7 +135,8 @@ where
     pub async fn send(&self, request: Request<B>) -> Result<Answer, HttpError> {
         let authority = request.uri().authority().cloned();
         let server = authority.as_ref().map_or("", Authority::as_str);
-        let error = match self.pools.request(server, request).await {
+        let response = self.pools.request(server, request);
+        let error = match IN_REQUEST.scope((), response).await {
             Ok(answer) => return Ok(answer),
             Err(error) if error.is_connect() => HttpError::Connect(error),
             Err(error) => HttpError::Broken(error),
@@ -185,7 +193,8 @@ trait Pools<B>: Send + Sync {
 }
 
 struct HyperPools<B> {
-    dial: Dialer,
+    connector: Arc<dyn Connector>,
+    is_patient: bool,
     options: HttpOptions,
     clients: Mutex<BTreeMap<String, Pool<B>>>,
 }
@@ -214,7 +223,12 @@ where
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(self.options.idle_max)
             .pool_max_idle_per_host(self.options.idle_count_max)
-            .build(self.dial.clone());
+            .build(Dialer {
+                connector: Arc::clone(&self.connector),
+                is_patient: self.is_patient,
+                connect_wait: self.options.connect_wait,
+                turns: Arc::new(Semaphore::new(CONNECTING_MAX)),
+            });
         clients
             .entry(server.to_owned())
             .or_insert(Pool { client, used_at })
@@ -227,12 +241,13 @@ where
     }
 }
 
-/// Makes the client's connections.
+/// Makes the client's connections to one server.
 #[derive(Clone, Debug)]
 struct Dialer {
     connector: Arc<dyn Connector>,
     is_patient: bool,
     connect_wait: Duration,
+    turns: Arc<Semaphore>,
 }
 
 impl Service<Uri> for Dialer {
@@ -246,10 +261,13 @@ impl Service<Uri> for Dialer {
 
     fn call(&mut self, url: Uri) -> Self::Future {
         let (connector, connect_wait) = (Arc::clone(&self.connector), self.connect_wait);
-        let is_patient = self.is_patient;
+        let (is_patient, turns) = (self.is_patient, Arc::clone(&self.turns));
         Box::pin(async move {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let address = Address::of(&url).map_err(invalid)?;
+            let _turn = turns.acquire().await;
+            let unwanted = |_| io::Error::other("the request has found another connection");
+            IN_REQUEST.try_get().map_err(unwanted)?;
             let _handle = connector.reserve_handle()?;
             let connecting = match is_patient {
                 true => connector.connect_patient(&address),

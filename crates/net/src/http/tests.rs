@@ -29,6 +29,7 @@ impl Connector for Server {
             match &*to.host {
                 "nobody" => return Err(io::ErrorKind::ConnectionRefused.into()),
                 "nowhere" => std::future::pending().await,
+                "far" => tokio::time::sleep(OPTIONS.connect_wait / 2).await,
                 _ => {}
             }
             self.connections.fetch_add(1, Ordering::Relaxed);
@@ -84,6 +85,23 @@ async fn answers_come_on_one_kept_connection() {
     let answer = ask(&server, "here").await;
     assert_eq!(answer.expect("an answer"), "yes");
     assert_eq!(server.connections.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crowd_of_requests_shares_the_first_connections() {
+    let server = server("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nyes");
+    let client = HttpClient::new(Arc::clone(&server) as Arc<dyn Connector>, OPTIONS);
+    let mut crowd = tokio::task::JoinSet::new();
+    for _ in 0..10 * CONNECTING_MAX {
+        let client = client.clone();
+        let request = Request::post("http://far/").body(Full::new(Bytes::from_static(b"?")));
+        let request = request.expect("a request");
+        crowd.spawn(async move { client.exchange(request, WITHIN, 4).await });
+    }
+    assert!(crowd.join_all().await.iter().all(Result::is_ok));
+    tokio::time::sleep(WITHIN).await;
+    // Each of the first connections has passed its turn to a request that was still waiting.
+    assert!(server.connections.load(Ordering::Relaxed) <= 2 * CONNECTING_MAX);
 }
 
 /// The kind of error shows whether a request may have been executed.
