@@ -5,6 +5,7 @@
 //! - *Sessions* write and read at random nodes, each request with the newest bookmark so far.
 //! - *Transactors* run interactive transactions as libSQL's clients do, each step at a random node.
 //! - *Readers* have no session. Half of them accept any state, and half ask for the newest.
+//! - [`Workload::add_plain_readers`] adds readers for a database whose `reads` is `fresh` or `global`.
 //!
 //! The clients continue through every fault. A client panics at an answer that no fault explains, such as a refused statement
 //! or a bookmark of a lost history. [`Workload`] passes that panic on.
@@ -29,6 +30,7 @@ use crate::seed::Seed;
 use crate::wait;
 
 mod loss;
+mod plain_reader;
 mod reader;
 mod session;
 mod table;

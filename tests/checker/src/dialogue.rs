@@ -20,7 +20,7 @@ const WRONG: u64 = 1 << 40;
 /// How often a COMMIT is sent at most.
 const TRIES_MAX: u32 = 8;
 /// Error codes that mean that the transaction or statement had no effect.
-const REFUSALS: [&str; 6] = [
+pub(crate) const REFUSALS: [&str; 6] = [
     "SQLITE_BUSY",
     "SQLITE_FULL",
     "SQLITE_INTERRUPT",
@@ -28,7 +28,7 @@ const REFUSALS: [&str; 6] = [
     "TRANSACTION_CLOSED",
     "TRANSACTION_TIMEOUT",
 ];
-const UNKNOWN: &str = "OUTCOME_UNKNOWN";
+pub(crate) const UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
 /// The planned behaviour of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -319,7 +319,7 @@ fn integer(cell: &Value) -> Result<u64, String> {
     number.ok_or_else(|| format!("no whole number: {cell}"))
 }
 
-fn rows(result: &Value) -> Result<Vec<Entry>, String> {
+pub(crate) fn rows(result: &Value) -> Result<Vec<Entry>, String> {
     let rows = result["response"]["result"]["rows"].as_array();
     let rows = rows.ok_or_else(|| format!("no rows: {result}"))?;
     let entry = |row: &Value| {

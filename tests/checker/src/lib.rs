@@ -21,6 +21,7 @@ use tidemark_protocol::{Position, RequestId};
 mod acknowledged;
 mod check;
 mod dialogue;
+mod hrana_read;
 mod mirror;
 mod seen;
 mod summary;
@@ -28,6 +29,7 @@ mod values;
 
 pub use check::{Check, Guarantee, Progress, Violation, broken_guarantees, check, check_with};
 pub use dialogue::{Ending, Plan, Reply, TransactionDriver};
+pub use hrana_read::hrana_read;
 pub use mirror::{Mirror, Mismatch};
 pub use summary::Summary;
 pub use values::{Contradiction, check_values};

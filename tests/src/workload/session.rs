@@ -23,7 +23,8 @@ pub(super) async fn run(mut worker: Worker) -> ClientState {
             let asked = newest.map_or(Freshness::Anything, |bookmark| {
                 Freshness::From(bookmark.claimed())
             });
-            worker.read(Some(start), asked, true).await
+            let read = worker.read(Some(start), asked, true).await;
+            read.map(|(bookmark, _)| bookmark)
         };
         worker.carried.newest = reached.or(newest);
         worker.rest().await;

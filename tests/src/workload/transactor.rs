@@ -41,7 +41,8 @@ pub(super) async fn run(mut worker: Worker, nodes: Arc<[Api]>) -> ClientState {
     worker.carried
 }
 
-async fn ask(node: &Api, request: &Value) -> Reply {
+/// Sends a request of Hrana. Panics at a refusal that no fault explains.
+pub(super) async fn ask(node: &Api, request: &Value) -> Reply {
     let path = format!("/db/{DATABASE}/v3/pipeline");
     let sent = node.send(Method::POST, &path, &HEADERS, request.to_string());
     let reply = match sent.await {

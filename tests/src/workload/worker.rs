@@ -106,13 +106,14 @@ impl Worker {
         reached
     }
 
-    /// Reads once at a random node, and returns the bookmark on success. `asked` is the freshness that `start` requests.
+    /// Reads once at a random node, and returns the bookmark and the id of the node that answered. `asked` is the freshness that
+    /// `start` requests.
     pub(super) async fn read(
         &mut self,
         start: Option<SessionStart>,
         asked: Freshness,
         in_session: bool,
-    ) -> Option<Bookmark> {
+    ) -> Option<(Bookmark, String)> {
         let database = self.any().database(DATABASE);
         let invoked = self.recorder.now();
         let batch = match start {
@@ -134,7 +135,7 @@ impl Worker {
                     newest: rows(&answers),
                     node: node(&answers),
                 });
-                Some(bookmark)
+                Some((bookmark, node(&answers)))
             }
             Err(error) => {
                 self.refused("read", &error);
