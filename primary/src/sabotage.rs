@@ -25,6 +25,18 @@ pub(crate) fn ignores_lease() -> bool {
     false
 }
 
+/// A write is answered before the holders of read leases know of it.
+pub(crate) fn answers_before_holders() -> bool {
+    fail_point!("sabotage::holders", |_| true);
+    false
+}
+
+/// A new leader does not wait for the read leases that earlier leaders granted.
+pub(crate) fn ignores_earlier_leases() -> bool {
+    fail_point!("sabotage::earlier_leases", |_| true);
+    false
+}
+
 /// A voter uses its own wall clock instead of the cell's time.
 pub(crate) fn uses_wall_clock() -> bool {
     fail_point!("sabotage::clock", |_| true);

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// What a read sees if it names no bookmark and no freshness. In D1's API, the leader always answers such a read.
+/// What a read sees if it names no bookmark and no freshness. In D1's API, `session` acts like `fresh`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -14,6 +14,8 @@ pub enum Reads {
     Session,
     /// The leader answers the read, which sees every acknowledged write.
     Fresh,
+    /// The read sees every acknowledged write, and a replica may answer it. Writes wait for the replicas that do.
+    Global,
 }
 
 impl Reads {
@@ -22,6 +24,7 @@ impl Reads {
         match self {
             Self::Session => "session",
             Self::Fresh => "fresh",
+            Self::Global => "global",
         }
     }
 
@@ -47,7 +50,8 @@ impl FromStr for Reads {
         match text {
             "session" => Ok(Self::Session),
             "fresh" => Ok(Self::Fresh),
-            _ => Err(format!("'{text}' is neither 'session' nor 'fresh'")),
+            "global" => Ok(Self::Global),
+            _ => Err(format!("'{text}' is not 'session', 'fresh' or 'global'")),
         }
     }
 }
