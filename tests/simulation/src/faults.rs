@@ -70,6 +70,8 @@ enum Kind {
     PowerLoss,
     FullDisk,
     BrokenDisk,
+    HoldReplica,
+    CutWithReplicas,
 }
 
 /// The kinds to choose from. Repeating a kind makes it more likely.
@@ -102,6 +104,14 @@ const CELL_KINDS: &[Kind] = &[
     Kind::BrokenConnections,
 ];
 
+/// The further kinds if replicas hold leases.
+const LEASE_KINDS: &[Kind] = &[
+    Kind::HoldReplica,
+    Kind::HoldReplica,
+    Kind::CutWithReplicas,
+    Kind::CutWithReplicas,
+];
+
 /// How a fault is undone.
 #[derive(Debug)]
 enum Undo {
@@ -126,6 +136,7 @@ pub(crate) struct Faults {
     /// A separate generator for disk faults, so that enabling them does not change a seed's other faults.
     disk_random: fastrand::Rng,
     disk_faults: Vec<DiskFault>,
+    has_leases: bool,
     /// The generator for wall clock faults.
     clock_random: fastrand::Rng,
     next_ms: u64,
@@ -140,6 +151,7 @@ impl Faults {
         scheduler: Arc<Scheduler>,
         random: fastrand::Rng,
         disk_faults: &[DiskFault],
+        has_leases: bool,
     ) -> Self {
         Self {
             sites,
@@ -147,6 +159,7 @@ impl Faults {
             scheduler,
             disk_random: random.clone().fork(),
             disk_faults: disk_faults.to_vec(),
+            has_leases,
             clock_random: random.clone().fork().fork(),
             random,
             next_ms: 0,
@@ -246,7 +259,12 @@ impl Faults {
 
     fn inject(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
         let has_cells = self.sites[0].layout.cells > 1;
-        let kinds = [KINDS, if has_cells { CELL_KINDS } else { &[] }].concat();
+        let kinds = [
+            KINDS,
+            if has_cells { CELL_KINDS } else { &[] },
+            if self.has_leases { LEASE_KINDS } else { &[] },
+        ]
+        .concat();
         let mut kind = kinds[self.random.usize(..kinds.len())];
         if kind == Kind::Crash {
             kind = match self
@@ -271,6 +289,8 @@ impl Faults {
                 | Kind::SlowLink
                 | Kind::CutCell
                 | Kind::CutParent
+                | Kind::HoldReplica
+                | Kind::CutWithReplicas
         );
         if is_network && (self.touches_network() || self.sites.len() < 2) {
             return;
@@ -314,6 +334,17 @@ impl Faults {
             Kind::CutParent => {
                 let parent = format!("replica-{}", self.random.u32(1..=2));
                 self.cut_from_voters(sim, until, |site| site.name == parent);
+            }
+            Kind::HoldReplica => {
+                let replicas =
+                    (0..self.sites.len()).filter(|it| self.sites[*it].votes_in().is_none());
+                let replicas = Vec::from_iter(replicas);
+                let replica = self.random.choice(replicas).expect("there are replicas");
+                self.hold(sim, replica, until);
+            }
+            Kind::CutWithReplicas => {
+                let node = self.sites[at].node;
+                self.cut_from_voters(sim, until, |it| it.node == node || it.votes_in().is_none());
             }
             Kind::BrokenConnections => {
                 self.note("new connections break");

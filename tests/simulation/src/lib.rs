@@ -24,7 +24,7 @@ mod node;
 mod run;
 mod world;
 
-pub use clients::Victim;
+pub use clients::{DuringCut, Victim};
 pub use faults::DiskFault;
 pub use layout::{Layout, Tuning};
 pub use run::{Options, Outcome, run};

@@ -56,6 +56,8 @@ pub(crate) struct Site {
     pub(crate) links: Option<Arc<Links>>,
     pub(crate) health: Arc<Mutex<Health>>,
     pub(crate) ahead_ms: Arc<AtomicI64>,
+    /// Whether the monotonic clock and the timers run 10 % fast.
+    pub(crate) is_fast: bool,
     /// Longest wait of a job for a thread.
     pub(crate) pause_max: Duration,
     pub(crate) random: Mutex<fastrand::Rng>,
@@ -99,6 +101,11 @@ impl Site {
 
     /// Starts the node on its existing files, and runs it until the host crashes or the node fails.
     pub(crate) async fn live(self: Arc<Self>) -> anyhow::Result<()> {
+        if self.is_fast {
+            let time = Arc::clone(&self.time);
+            // The task ends when the host crashes.
+            tokio::spawn(async move { time.run_fast().await });
+        }
         let mut power = self.power.subscribe();
         power.wait_for(|power| *power != Power::Off).await?;
         // The order of joining decides the cells' numbers.
@@ -252,6 +259,7 @@ impl Site {
             clock: Arc::new(SkewedClock {
                 time: Arc::clone(&self.time),
                 ahead_ms: Arc::clone(&self.ahead_ms),
+                is_fast: self.is_fast,
             }),
             random: Arc::new(random),
             connector,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tidemark_protocol::{Incarnation, NodeId, Region};
 use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
-use crate::clients::{Phase, Victim, Workload};
+use crate::clients::{DuringCut, Phase, Victim, Workload};
 use crate::faults::{DiskFault, Faults};
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
@@ -25,10 +25,8 @@ use crate::world::folders::Folders;
 use crate::world::links::{LinkFault, Links};
 use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
-use crate::world::time::Time;
+use crate::world::time::{TICK, Time};
 
-/// The simulation's time step. Shorter delays are not distinguished.
-const TICK: Duration = Duration::from_millis(5);
 /// Time under faults.
 const WORK_MS: std::ops::Range<u64> = 60_000..180_000;
 /// The time limit for all phases other than fault injection.
@@ -65,6 +63,10 @@ pub struct Options {
     pub half_broken: bool,
     /// One fault, during which the nodes must serve, instead of all other faults and clients.
     pub link_fault: Option<(LinkFault, Victim)>,
+    /// Whether databases have `global` or `fresh` reads, clients read them without bookmarks, and some clocks run fast.
+    pub reads: bool,
+    /// One scenario with a replica that is cut off, instead of all other faults and clients. It needs `reads`.
+    pub cut_holder: Option<DuringCut>,
 }
 
 /// The result of a run.
@@ -82,6 +84,8 @@ pub struct Outcome {
     pub terms: usize,
     /// Moves that the monitor saw.
     pub moves: u64,
+    /// The reads without a bookmark that replicas answered themselves while faults were injected.
+    pub replica_reads: usize,
     /// A summary of the clients' history.
     pub clients: String,
     /// A hash of all events, equal for every run of the seed.
@@ -108,7 +112,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     };
     let breaks_links = options.half_broken || options.link_fault.is_some();
     let links = breaks_links.then(Arc::<Links>::default);
-    if breaks_links {
+    if breaks_links || options.cut_holder == Some(DuringCut::Election) {
         // A majority must remain without the victim.
         layout.voters = layout.voters.max(3);
     }
@@ -124,7 +128,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut sites = sites(
         (layout, replaced, links.as_ref()),
         tuning,
-        (root.path(), options.keys),
+        (root.path(), options),
         &mut random,
         &scheduler,
         &time,
@@ -177,6 +181,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         links,
         link_fault: options.link_fault,
         changes: options.changes,
+        reads: options.reads,
+        cut_holder: options.cut_holder,
+        replica_reads: AtomicUsize::new(0),
         seed,
         monitor: Arc::clone(&monitor),
         phase: AtomicU8::new(Phase::Beginning as u8),
@@ -197,6 +204,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         Arc::clone(&scheduler),
         random.fork(),
         &options.disk_faults,
+        options.reads,
     );
     let mut runner = Runner {
         sim,
@@ -219,6 +227,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         nodes: [layout.cells * layout.voters, layout.replicas],
         faults,
         moves: monitor.moves(),
+        replica_reads: table.replica_reads.load(Ordering::Relaxed),
         terms: monitor.terms(),
         clients: summary
             .as_ref()
@@ -286,7 +295,7 @@ impl Runner<'_> {
 fn sites(
     (layout, replaced, links): (Layout, Option<u64>, Option<&Arc<Links>>),
     tuning: Tuning,
-    (root, has_keys): (&Path, bool),
+    (root, options): (&Path, &Options),
     random: &mut fastrand::Rng,
     scheduler: &Arc<Scheduler>,
     time: &Arc<Time>,
@@ -314,7 +323,7 @@ fn sites(
             role,
             node,
             folders: Mutex::new(Folders::new(root.join(&name))),
-            key: has_keys.then(|| {
+            key: options.keys.then(|| {
                 DataKey::from_bytes(std::array::from_fn(|at| node.0.to_le_bytes()[at / 8]))
             }),
             name,
@@ -325,6 +334,10 @@ fn sites(
             links: links.cloned(),
             health: Arc::new(Mutex::new(health)),
             ahead_ms: Arc::new(AtomicI64::new(0)),
+            is_fast: match options.cut_holder {
+                Some(_) => role == Role::Primary,
+                None => options.reads && random.bool(),
+            },
             pause_max: tuning.pause_max,
             random: Mutex::new(random.fork()),
             layout,

@@ -237,3 +237,39 @@ fn voters_that_believe_their_own_wall_clock_are_found() {
         assert!((4..40).any(is_found), "{words}");
     }
 }
+
+#[test]
+fn reads_without_bookmarks_see_every_acknowledged_write_under_faults() {
+    let (succeeded, text) = sim(&["--reads", "--once", "--seed", "1009", "--work", "15"]);
+    assert!(succeeded, "{text}");
+    assert!(!text.contains(r#""replica_reads":0,"#), "{text}");
+}
+
+#[test]
+fn a_holder_that_is_cut_off_misses_no_write() {
+    for scenario in ["write", "retry", "fresh", "move"] {
+        let (succeeded, text) = sim(&["--once", "--seed", "1009", "--cut-holder", scenario]);
+        assert!(succeeded, "{scenario}: {text}");
+    }
+}
+
+/// Both checkers must find a stale read. A seed may miss it, if its election outlasts the lease.
+#[track_caller]
+fn check_found_at_holder(point: &str, scenario: &str) {
+    let is_found = |seed: u32| {
+        let args = format!("--once --seed {seed} --cut-holder {scenario} --break {point}");
+        let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
+        !succeeded && text.contains("had been acknowledged") && text.contains("were known")
+    };
+    assert!((1009..1013).any(is_found));
+}
+
+#[test]
+fn leaders_that_do_not_wait_for_holders_are_found() {
+    check_found_at_holder("sabotage::holders", "write");
+}
+
+#[test]
+fn leaders_that_ignore_earlier_leases_are_found() {
+    check_found_at_holder("sabotage::earlier_leases", "election");
+}

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use clap::{Parser, ValueEnum};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use tidemark_simulation::{DiskFault, LinkFault, Options, Outcome, Victim, run};
+use tidemark_simulation::{DiskFault, DuringCut, LinkFault, Options, Outcome, Victim, run};
 use tracing_subscriber::EnvFilter;
 
 /// Lines of a run's log that are shown when it fails.
@@ -46,6 +46,9 @@ struct Args {
     /// Also break links halfway, and demand that the nodes serve meanwhile
     #[arg(long)]
     half_broken: bool,
+    /// Give databases `global` or `fresh` reads, read them without bookmarks, and make some clocks 10 % fast
+    #[arg(long)]
+    reads: bool,
     /// Go on after a violation
     #[arg(long)]
     keep_going: bool,
@@ -70,6 +73,9 @@ struct Args {
     /// The voter whose links break
     #[arg(long, requires = "link_fault")]
     victim: Option<Victim>,
+    /// Instead of all other faults and clients: a replica that holds a lease is cut off, and must not miss a write
+    #[arg(long, value_name = "SCENARIO", requires = "once")]
+    cut_holder: Option<DuringCut>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -94,7 +100,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         .without_time()
         .init();
     let options = Options {
-        cells: args.cells,
+        cells: args.cells || args.cut_holder == Some(DuringCut::Move),
         changes: args.changes,
         broken: args.broken.clone(),
         disk_faults: args.disk_faults.clone(),
@@ -104,6 +110,8 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         failovers: args.failovers,
         half_broken: args.half_broken,
         link_fault: args.link_fault.zip(args.victim),
+        reads: args.reads || args.cut_holder.is_some(),
+        cut_holder: args.cut_holder,
     };
     let simulated = mad_turmoil::time::SimClocksGuard::init();
     // Use a fresh thread, for determinism: the main thread's random state depends on the environment.
@@ -142,6 +150,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(args.changes.then_some("--changes"));
         command.args(args.keys.then_some("--keys"));
         command.args(args.half_broken.then_some("--half-broken"));
+        command.args(args.reads.then_some("--reads"));
         command.arg("--disk-faults").args(&disk_faults);
         for point in &args.broken {
             command.args(["--break", point]);
@@ -180,6 +189,16 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         }
     }
     writeln!(out, "{total}")?;
+    if args.reads {
+        let count = total.replica_reads;
+        writeln!(
+            out,
+            "replicas answered {count} plain reads themselves under faults"
+        )?;
+        if count == 0 {
+            return Ok(ExitCode::FAILURE);
+        }
+    }
     Ok(ExitCode::from(u8::from(total.violations > 0)))
 }
 
@@ -190,6 +209,7 @@ struct Total {
     simulated_ms: u64,
     terms: usize,
     moves: u64,
+    replica_reads: usize,
     violations: u64,
     faults: BTreeMap<String, u64>,
 }
@@ -199,6 +219,7 @@ impl Total {
         self.runs += 1;
         self.simulated_ms += outcome.simulated_ms;
         self.moves += outcome.moves;
+        self.replica_reads += outcome.replica_reads;
         self.terms += outcome.terms;
         for (kind, count) in &outcome.faults {
             *self.faults.entry(kind.clone()).or_default() += count;
@@ -213,6 +234,7 @@ impl std::fmt::Display for Total {
             simulated_ms,
             terms,
             moves,
+            replica_reads: _,
             violations,
             faults,
         } = self;

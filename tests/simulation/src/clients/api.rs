@@ -311,6 +311,14 @@ impl ApiRequest {
         self
     }
 
+    /// Gives a new database `global` reads, if `is_global`.
+    pub(super) fn global_if(mut self, is_global: bool) -> Self {
+        if is_global {
+            self.body["reads"] = json!("global");
+        }
+        self
+    }
+
     /// Binds one value.
     pub(super) fn value(mut self, value: u64) -> Self {
         self.body["params"] = json!([value]);

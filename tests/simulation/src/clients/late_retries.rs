@@ -133,7 +133,9 @@ impl Retrier<'_> {
         let deleted = self.deleted.take().filter(|_| self.random.bool());
         let request = match &deleted {
             Some(deleted) => ApiRequest::undelete(self.name_or_uuid(deleted)),
-            None => ApiRequest::create(&name).in_cell(self.any_cell()),
+            None => ApiRequest::create(&name)
+                .in_cell(self.any_cell())
+                .global_if(self.table.reads),
         };
         let created = self.perform(Kind::Create, request, None).await?;
         let mut living = Expected {
@@ -290,7 +292,10 @@ impl Retrier<'_> {
 
     /// Compares a database with its expected state. `None` means that it must not exist.
     async fn check(&mut self, name: &str, expected: Option<&Expected>) -> Result<(), Stop> {
-        let read = ApiRequest::query(name, VALUES).linearizable();
+        let read = match self.table.reads {
+            true => ApiRequest::query(name, VALUES),
+            false => ApiRequest::query(name, VALUES).linearizable(),
+        };
         let (rows, expected) = match (self.settle(&read).await?, expected) {
             (Err((FailureKind::NoDatabase, _)), None) => return Ok(()),
             (Err((failure, text)), _) => return Err(refused(&read, failure, &text)),

@@ -4,18 +4,20 @@
 //! random node, and record the answer. An answer that no fault explains is a violation.
 
 mod api;
+mod cut_holder;
 mod failovers;
 mod forgetful;
 mod half_broken;
 mod late_retries;
 mod operator;
+mod plain_reads;
 mod probe;
 mod recovery;
 mod watchers;
 mod worker;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tidemark_checker::{Entry, Freshness, History, Recorder, Summary, check, check_values};
@@ -24,9 +26,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::api::{Api, ApiRequest};
+pub use self::cut_holder::DuringCut;
 use self::half_broken::Plan;
 pub use self::half_broken::Victim;
 use self::late_retries::Work;
+use self::probe::PROBED;
 use self::watchers::{WATCHED, Watchers};
 use self::worker::Worker;
 use crate::layout::Layout;
@@ -85,6 +89,12 @@ pub(crate) struct Workload {
     pub(crate) link_fault: Option<(LinkFault, Victim)>,
     /// Whether there are [`Watchers`].
     pub(crate) changes: bool,
+    /// Whether databases have `global` reads, and clients read them without bookmarks.
+    pub(crate) reads: bool,
+    /// The scenario of a scripted run in which a replica is cut off.
+    pub(crate) cut_holder: Option<DuringCut>,
+    /// The reads without a bookmark that replicas answered themselves while faults were injected.
+    pub(crate) replica_reads: AtomicUsize,
     pub(crate) seed: u64,
     pub(crate) monitor: Arc<Monitor>,
     /// The machines of the recovery scenario. Only set in a cluster of several cells.
@@ -132,7 +142,17 @@ impl Workload {
         if self.failovers {
             return self.time_the_failovers(&api).await;
         }
+        if let Some(during) = self.cut_holder {
+            return self.cut_holder(during, &api).await;
+        }
         let mut clients = JoinSet::new();
+        if self.reads {
+            self.demand_lease(&api).await?;
+            for host in self.layout.hosts() {
+                clients.spawn(Arc::clone(&self).keep_reading(host, api.clone(), random.fork()));
+            }
+            clients.spawn(Arc::clone(&self).keep_changing_reads(api.clone(), random.fork()));
+        }
         for number in 0..WRITERS + SESSIONS + READERS + TRANSACTORS {
             let worker = Worker::new(number, random.fork(), Arc::clone(&self), api.clone());
             if number < WRITERS {
@@ -162,7 +182,9 @@ impl Workload {
                 clients.spawn(Arc::clone(&self).keep_moving(WATCHED, api.clone(), random.fork()));
             }
         }
-        for work in [Work::LateRetries, Work::TimeTravel] {
+        // Clocks that run fast do not keep the time as exactly as reading by time expects.
+        let by_time = (!self.reads).then_some(Work::TimeTravel);
+        for work in [Work::LateRetries].into_iter().chain(by_time) {
             clients.spawn(Arc::clone(&self).work_alone(work, api.clone(), random.fork()));
         }
         if let Some(links) = &self.links {
@@ -196,6 +218,9 @@ impl Workload {
         let ended = timeout(PROGRESS_MAX, all_ended).await;
         ended.map_err(|_late| "clients wait for ever".to_owned())??;
         watchers.map_or(Ok(()), |watchers| watchers.check())?;
+        if self.reads {
+            self.demand_lease(&api).await?;
+        }
         if self.layout.cells > 1 {
             self.visit_all_cells(&api).await?;
             self.wait_for_rest().await?;
@@ -217,6 +242,8 @@ impl Workload {
         let create = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let table = RequestId::new(uuid::Builder::from_u128(random.u128(..)).into_uuid());
         let sql = [TABLE, if random.bool() { PADDING } else { "" }].concat();
+        // The clients of these two databases have their own expectations of delays and of reads.
+        let is_global = self.reads && ![PROBED, WATCHED].contains(&database);
         let mut created = false;
         loop {
             let hosts = self.layout.hosts();
@@ -225,8 +252,8 @@ impl Workload {
                 let ask = ApiRequest::query(database, &sql).named(table);
                 api.ask(host, ask).await
             } else {
-                api.ask(host, ApiRequest::create(database).named(create))
-                    .await
+                let ask = ApiRequest::create(database).global_if(is_global);
+                api.ask(host, ask.named(create)).await
             };
             match answer {
                 Ok(_) if created => return Ok(()),

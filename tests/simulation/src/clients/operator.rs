@@ -25,6 +25,8 @@ impl Workload {
     ) {
         // Another move may be running, or a move may be too far to cancel.
         let usual = [FailureKind::BadRequest];
+        // Replicas need time to take leases between two moves.
+        let pause_ms_max = if self.reads { 12_000 } else { 2_500 };
         while !self.stop.load(Ordering::Relaxed) {
             let start = ApiRequest::move_to(database, random.u64(..self.layout.cells));
             self.ask_anywhere(&api, &mut random, start, &usual).await;
@@ -33,7 +35,7 @@ impl Workload {
                 let cancel = ApiRequest::delete(&format!("{database}/move"));
                 self.ask_anywhere(&api, &mut random, cancel, &usual).await;
             }
-            sleep(Duration::from_millis(random.u64(..2_500))).await;
+            sleep(Duration::from_millis(random.u64(..pause_ms_max))).await;
         }
     }
 
@@ -58,24 +60,29 @@ impl Workload {
 
     /// A healed cluster must move the database to every cell in turn. So no run passes without a move.
     pub(super) async fn visit_all_cells(&self, api: &Api) -> Result<(), String> {
-        let host = &self.layout.hosts()[0];
         for cell in 0..self.layout.cells {
-            let late = Instant::now() + PROGRESS_MAX;
-            loop {
-                let answer = api.ask(host, ApiRequest::move_to(DATABASE, cell)).await;
-                match answer.map(|answer| answer.json["result"].clone()) {
-                    Ok(status) if status["cell"] == cell => break,
-                    last if Instant::now() > late => {
-                        return Err(format!("no move to cell {cell} ends: {last:?}"));
-                    }
-                    _ => sleep(POLL_INTERVAL).await,
-                }
-            }
+            self.move_to(api, cell).await?;
         }
         Ok(())
     }
 
-    async fn ask_anywhere(
+    /// Moves the database to `cell`, and waits until it is there.
+    pub(super) async fn move_to(&self, api: &Api, cell: u64) -> Result<(), String> {
+        let host = &self.layout.hosts()[0];
+        let late = Instant::now() + PROGRESS_MAX;
+        loop {
+            let answer = api.ask(host, ApiRequest::move_to(DATABASE, cell)).await;
+            match answer.map(|answer| answer.json["result"].clone()) {
+                Ok(status) if status["cell"] == cell => return Ok(()),
+                last if Instant::now() > late => {
+                    return Err(format!("no move to cell {cell} ends: {last:?}"));
+                }
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    pub(super) async fn ask_anywhere(
         &self,
         api: &Api,
         random: &mut fastrand::Rng,

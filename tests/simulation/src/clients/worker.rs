@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use super::api::{Answer, Api, ApiError, ApiRequest};
 use super::{DATABASE, Workload};
 
-const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
+pub(super) const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";
 /// The query of every read.
-const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
+pub(super) const NEWEST: &str = "SELECT place, value FROM entries ORDER BY place DESC LIMIT 8";
 /// The staleness bound of bounded reads.
 const STALENESS_MAX: Duration = Duration::from_millis(500);
 /// The size of each client's private range of values.
@@ -242,7 +242,7 @@ impl Worker {
     }
 }
 
-fn acknowledgement(answer: &Answer) -> Result<Acknowledgement, String> {
+pub(super) fn acknowledgement(answer: &Answer) -> Result<Acknowledgement, String> {
     let repeated = answer.is_repeated();
     let place = answer.json["result"][0]["results"][0]["place"].as_u64();
     if place.is_none() && !repeated {

@@ -2,6 +2,7 @@
 
 mod half_broken;
 mod program;
+mod reads;
 
 #[test]
 fn cluster_keeps_its_promises_in_a_short_run_under_faults() {
