@@ -1,7 +1,7 @@
 //! Wall clocks that a test can set while a node runs.
 //!
-//! The node preloads a small library (`clocks/clock.c`), which adds an offset from a file to the time of day. It leaves
-//! monotonic clocks alone. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
+//! The node preloads a small library (`clocks/clock.c`), which adds an offset from a file to the time of day. It can also
+//! make the clock of `Instant` run fast. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -25,6 +25,16 @@ pub struct Clocks {
 impl Clocks {
     /// Builds the library, and a wrapper script for `program`.
     pub fn new(program: &str) -> Self {
+        Self::build(program, "")
+    }
+
+    /// Like [`Clocks::new`], but the voters' instants and timers run 10 % faster than those of replicas. The time since boot does
+    /// not, because nodes read it without the C library.
+    pub fn with_fast_voters(program: &str) -> Self {
+        Self::build(program, r#"[ "$1" = primary ] && export CLOCK_FAST=1"#)
+    }
+
+    fn build(program: &str, script_line: &str) -> Self {
         let directory = tempfile::Builder::new()
             .prefix("tidemark-clocks-")
             .tempdir()
@@ -44,6 +54,7 @@ impl Clocks {
              for word; do [ \"$before\" = --data ] && data=$word; before=$word; done\n\
              export CLOCK_AHEAD_FILE=\"$(dirname \"$data\")/clock\"\n\
              [ -e \"$CLOCK_AHEAD_FILE\" ] || head -c 8 /dev/zero >\"$CLOCK_AHEAD_FILE\"\n\
+             {script_line}\n\
              export LD_PRELOAD='{library}'\n\
              exec '{program}' \"$@\"\n",
             library = library.display(),

@@ -110,6 +110,16 @@ impl Links {
         relays.for_each(|relay| relay.set_link(link));
     }
 
+    /// Blocks all traffic between replicas and voters.
+    pub fn cut_replicas(&self) {
+        self.of_replicas.values().for_each(Relay::cut_both);
+    }
+
+    /// Restores the links between replicas and voters.
+    pub fn heal_replicas(&self) {
+        self.of_replicas.values().for_each(Relay::heal_both);
+    }
+
     /// Restores all links between voters. Bytes that were held back arrive first.
     pub fn heal(&self) {
         self.relays.values().for_each(Relay::heal_both);

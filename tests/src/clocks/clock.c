@@ -24,9 +24,26 @@ static long long ahead(void) {
     return *ahead_s;
 }
 
+#define NS_PER_S 1000000000LL
+
+/* With CLOCK_FAST, the monotonic clock runs 10 % fast from this time on. */
+static long long fast_from_ns;
+
+__attribute__((constructor)) static void begin(void) {
+    struct timespec now;
+    if (getenv("CLOCK_FAST") && syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &now) == 0)
+        fast_from_ns = now.tv_sec * NS_PER_S + now.tv_nsec;
+}
+
 int clock_gettime(clockid_t clock, struct timespec *to) {
     long result = syscall(SYS_clock_gettime, clock, to);
     if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) to->tv_sec += ahead();
+    if (result == 0 && clock == CLOCK_MONOTONIC && fast_from_ns) {
+        long long ns = to->tv_sec * NS_PER_S + to->tv_nsec;
+        ns += (ns - fast_from_ns) / 10;
+        to->tv_sec = ns / NS_PER_S;
+        to->tv_nsec = ns % NS_PER_S;
+    }
     return (int)result;
 }
 

@@ -25,6 +25,7 @@ mod name_points;
 mod pause;
 mod points;
 mod power;
+mod reads;
 mod region;
 mod restarts;
 mod sabotage;

@@ -13,11 +13,14 @@ use crate::node_program;
 
 /// The sabotage points (deliberate bugs). `sabotage::term` needs a source that was deposed and ships what was never committed, which
 /// no primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
-/// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters` and the points of moves.
+/// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters`, `sabotage::earlier_leases` and the points of moves. The test of
+/// `sabotage::holders` is in `reads.rs`.
 pub(super) const POINTS: &[&str] = &[
     "sabotage::bookmark",
+    "sabotage::earlier_leases",
     "sabotage::fsync",
     "sabotage::gate",
+    "sabotage::holders",
     "sabotage::lease",
     "sabotage::frames",
     "sabotage::older_image",
