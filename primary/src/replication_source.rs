@@ -11,7 +11,7 @@ use tidemark_consensus::Consensus;
 use tidemark_engine::OpenDatabase;
 use tidemark_history::Archive;
 use tidemark_protocol::cluster::KnownReplica;
-use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
+use tidemark_protocol::{LocalId, NodeId, Position, Reads, Region, Term};
 use tidemark_replication::{Source, Withheld};
 use tokio::sync::{RwLock, watch};
 
@@ -71,6 +71,24 @@ impl Source for VoterSource {
             let confirmed = self.consensus.confirm_by_lease(CONFIRM_TIMEOUT).await;
             confirmed.is_ok() && self.consensus.fence().holds(term)
         })
+    }
+
+    fn may_grant_leases(&self) -> bool {
+        let members = self.consensus.members().members;
+        let honours = self.tracker.honours_leases.lock();
+        let mut others = members
+            .iter()
+            .filter(|it| it.node != self.tracker.config.node);
+        others.all(|it| honours.get(&it.incarnation) == Some(&true))
+    }
+
+    fn position_if_global(&self, database: LocalId, term: Term) -> Option<Position> {
+        let catalogue = self.databases.context.catalogue.read().clone()?;
+        let entry = catalogue.owned(database)?;
+        let is_global = entry.attributes.reads == Some(Reads::Global);
+        let position = self.databases.newest_committed(database)?;
+        // Check the term last: a later leader does not wait for a database that became global in its own term.
+        (is_global && self.consensus.fence().holds(term)).then_some(position)
     }
 
     fn voters(&self) -> Vec<(NodeId, String)> {

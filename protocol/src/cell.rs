@@ -120,6 +120,9 @@ pub struct CellIntroduction {
     /// Whether the node's version supports clusters of several cells.
     #[serde(default)]
     pub knows_cells: bool,
+    /// Whether the node, if elected, would wait for the read leases of earlier leaders.
+    #[serde(default)]
+    pub honours_leases: bool,
     /// The node's free disk space. Versions before 0.3.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<VoterFreeSpace>,

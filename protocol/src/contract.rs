@@ -19,7 +19,8 @@ use crate::moment::{Moment, MomentError};
 /// How fresh a read must be, as given in the request header `x-d1-bookmark`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadContract {
-    /// No session: D1's plain query, answered by the leader whichever node was asked.
+    /// No session: D1's plain query, which sees every acknowledged write. The leader answers it. With [`OnMiss::Forward`], so may a
+    /// replica that has a read lease.
     #[default]
     Primary,
     /// A session that starts with everything committed so far: answered by the leader.

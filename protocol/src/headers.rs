@@ -31,6 +31,8 @@ pub const FORWARDED_BY: &str = "tidemark-forwarded-by";
 /// Sent with [`FORWARDED_BY`]: the forwarding node's region, to which usage is attributed. It is followed by a space and a signature,
 /// so that clients cannot forge it.
 pub const ENTRY_REGION: &str = "tidemark-entry-region";
+/// On forwarded SQL: the number of the forwarding replica's [`crate::lease::Ticket`].
+pub const TICKET: &str = "tidemark-ticket";
 /// The CRC of a forwarded request and of its response. See [`crate::crc::MessageCrc`].
 pub const CRC_HEADER: &str = "tidemark-guard";
 /// On a failure: its kind. See [`crate::FailureKind::name`].

@@ -31,6 +31,7 @@ pub mod id;
 pub mod index_advice;
 pub mod interactive;
 pub mod layout;
+pub mod lease;
 pub mod live;
 pub mod load;
 mod moment;

@@ -31,6 +31,7 @@ use crate::contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 use crate::d1::{invalid_property, parsed};
 use crate::error::Failure;
 use crate::id::{DatabaseId, Region, RequestId};
+use crate::lease::LeaseNote;
 pub use crate::moment::Moment;
 use crate::placement::CellId;
 use crate::position::PAGE_SIZE;
@@ -53,6 +54,9 @@ pub struct Call {
     pub request: Option<RequestId>,
     /// The age of the request, if an earlier try may have run.
     pub retry: Option<Retry>,
+    /// The number of the [`Ticket`](crate::lease::Ticket) of the replica that forwarded the request. The response must then have the
+    /// answer's bookmark, or a later one, in `x-d1-bookmark`.
+    pub ticket: Option<u64>,
 }
 
 /// A request to run statements as one transaction.
@@ -149,6 +153,8 @@ pub struct Answer {
     pub tally: Tally,
     /// How fresh the state was, and how long the node waited for it.
     pub delivered: Delivered,
+    /// How read leases bear on the answer, if they do.
+    pub lease: Option<LeaseNote>,
     /// The connection state after the statements. `None` if the request had none, or if the response is a replay.
     pub connection: Option<Box<ConnectionState>>,
 }

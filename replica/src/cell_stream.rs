@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::cluster_file::ClusterFile;
 use crate::freshness::FreshnessProbes;
+use crate::lease::ReadLease;
 use crate::metrics::Age;
 use crate::outbox::Outbox;
 use crate::sources::Sources;
@@ -38,6 +39,7 @@ pub(crate) struct CellStream {
     pub(crate) cluster_file: ClusterFile,
     pub(crate) terms: TermFile,
     pub(crate) probes: FreshnessProbes,
+    pub(crate) lease: ReadLease,
     pub(crate) heartbeat: Arc<Age>,
     /// The upstream's handshake, from which a new child replica gets its cluster and cell.
     pub(crate) upstream: OnceLock<Introduction>,
@@ -76,6 +78,7 @@ impl CellStream {
             cluster_file: ClusterFile::open(&directory)?,
             terms: TermFile::open(directory)?,
             probes: FreshnessProbes::default(),
+            lease: ReadLease::default(),
             heartbeat: Arc::new(Age::default()),
             upstream: OnceLock::new(),
             uses: watch::Sender::new(0),

@@ -9,6 +9,7 @@
 //! | `demand` | holds the databases that are read here, without their catalogue and under a budget |
 //! | `children` | passes the streams on to other replicas |
 //! | `freshness` | proves how stale a copy can be at most |
+//! | `lease` | knows which state of a `global` database has every acknowledged write |
 //! | `lag` | decides whether the replica is too far behind to be ready |
 //! | `read` | waits for bookmarks, and forwards what only the primary can answer |
 //! | `scrub` | reads all copies again from time to time |
@@ -38,6 +39,7 @@ mod export;
 mod freshness;
 mod inspect;
 mod lag;
+mod lease;
 mod metrics;
 mod node;
 mod outbox;

@@ -10,6 +10,7 @@ use tidemark_catalogue::count_commits;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::CommitScope;
+use tidemark_protocol::lease::Ticket;
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, OperationResult,
     RefusedSource, RevokedToken, Role, Verification,
@@ -17,7 +18,8 @@ use tidemark_protocol::node::{
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Admin, Call, ClusterId, DatabaseId, Epoch, Execute, Executed, Failure, FailureKind, Health,
-    Lists, LocalId, Names, Operation, Position, Reads, Region, Seq, Sql, StateChecksum,
+    Lists, LocalId, Names, Operation, Position, ReadContract, Reads, Region, Seq, Sql,
+    StateChecksum,
 };
 use tidemark_replication::read::verify;
 use tokio::time::Instant;
@@ -37,7 +39,13 @@ const NO_POSITION: Position = Position {
 
 #[async_trait]
 impl Sql for Replica {
-    async fn execute(&self, request: Execute) -> Result<Executed, Failure> {
+    async fn execute(&self, mut request: Execute) -> Result<Executed, Failure> {
+        if request.read == ReadContract::Primary
+            && self.reads(request.database) == Reads::Global
+            && let Some(bookmark) = read::global::bookmark(&self.state, &request)
+        {
+            request.read = ReadContract::Bookmark(bookmark);
+        }
         read::execute(&self.state, request).await
     }
 }
@@ -214,6 +222,12 @@ impl Names for Replica {
         listed(&self.state, database, |it| it.attributes.reads)
             .or_else(|| self.state.demand.attribute(database, |it| it.reads))
             .map_or(Reads::Fresh, Option::unwrap_or_default)
+    }
+
+    fn ticket(&self, name_or_id: &str) -> Option<Ticket> {
+        let global =
+            |it: &CatalogueEntry| (it.attributes.reads == Some(Reads::Global)).then_some(it.id);
+        read::global::ticket(&self.state, find(&self.state, name_or_id, global)??)
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

@@ -7,6 +7,7 @@
 //! with an id is forwarded after any SQL error, because it may be the retry of a write that already committed.
 
 mod decision;
+pub(crate) mod global;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

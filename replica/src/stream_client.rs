@@ -20,6 +20,7 @@ mod check_source;
 mod decoder;
 mod error;
 mod handshake;
+mod lease_connection;
 mod parents;
 mod search;
 mod source_catalogue;
@@ -29,6 +30,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use tidemark_host::budget::Permit;
@@ -193,6 +195,7 @@ impl StreamClient {
             has_probes,
             resumes,
             takes_children,
+            grants_leases,
             read,
             written,
         } = opened;
@@ -253,6 +256,7 @@ impl StreamClient {
             parent = self.find_better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
             error = unanswered, if source.is_parent => ConnectionEnd::Lost(error),
             never = self.ask(&source) => match never {},
+            never = self.hold_lease(&source, introduction), if grants_leases => match never {},
         }
     }
 
@@ -504,6 +508,7 @@ impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
         self.outbox.end();
         self.stream.probes.end();
+        self.stream.lease.end();
         self.state.notify_disconnected(self.stream, self.outbox);
     }
 }
@@ -542,14 +547,20 @@ async fn observe_term(
     Ok(())
 }
 
-/// Receives the next message. Pings of proxies are skipped, and the socket answers them. Any other frame is an error: it may be a
-/// message whose frame type was damaged, and skipping it would lose that message for the rest of the connection.
 async fn receive(
     socket: &mut (impl StreamExt<Item = Result<Message, tungstenite::Error>> + Unpin),
 ) -> Result<SourceMessage, ConnectionError> {
+    Ok(SourceMessage::decode(&receive_bytes(socket).await?)?)
+}
+
+/// Receives the next message. Pings of proxies are skipped, and the socket answers them. Any other frame is an error: it may be a
+/// message whose frame type was damaged, and skipping it would lose that message for the rest of the connection.
+async fn receive_bytes(
+    socket: &mut (impl StreamExt<Item = Result<Message, tungstenite::Error>> + Unpin),
+) -> Result<Bytes, ConnectionError> {
     loop {
         return match socket.next().await {
-            Some(Ok(Message::Binary(bytes))) => Ok(SourceMessage::decode(&bytes)?),
+            Some(Ok(Message::Binary(bytes))) => Ok(bytes),
             Some(Ok(Message::Close(Some(why)))) if u16::from(why.code) == CLOSE_LACKS => {
                 let database = why.reason.as_str().parse();
                 let lacks = |database| ConnectionError::Lacks { database };

@@ -124,7 +124,7 @@ struct CreateArgs {
     /// Refuse writes that make it larger than this, such as 1GiB [default: the voters' --database-size]
     #[arg(long, value_name = "SIZE", value_parser = edit::parse_size_limit)]
     size_limit: Option<SizeLimit>,
-    /// Where reads without a bookmark run: 'session' at any node, or 'fresh' at the leader, which misses no write [default: the template's, or the voters' --database-reads]
+    /// Where reads without a bookmark run: 'session' at any node, 'fresh' at the leader, or 'global' at replicas that writes wait for. Only 'session' can miss a write [default: the template's, or the voters' --database-reads]
     #[arg(long)]
     reads: Option<Reads>,
 }

@@ -29,8 +29,11 @@ const PREFIX = "D1_ERROR";
 /** What a token may do with a database, unless it may administer that database. */
 export type Access = "full" | "read" | "none";
 
-/** Where a read without a bookmark runs: `session` at any node, or `fresh` at the leader, which misses no write. */
-export type Reads = "session" | "fresh";
+/**
+ * Where a read without a bookmark runs: `session` at any node, `fresh` at the leader, or `global` at replicas that
+ * writes wait for. Only `session` can miss a write.
+ */
+export type Reads = "session" | "fresh" | "global";
 
 export interface CreateOptions {
   /**
@@ -189,7 +192,9 @@ export class Admin {
 
   /** Sets what a read without a bookmark sees. Other nodes than the leader may learn of it after this returns. */
   async setReads(database: string, reads: Reads): Promise<DatabaseInfo> {
-    if (!["session", "fresh"].includes(reads)) throw refused(PREFIX, `reads: '${reads}' is not 'session' or 'fresh'`);
+    if (!["session", "fresh", "global"].includes(reads)) {
+      throw refused(PREFIX, `reads: '${reads}' is not 'session', 'fresh' or 'global'`);
+    }
     return this.#edit(database, { reads });
   }
 

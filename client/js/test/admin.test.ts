@@ -196,6 +196,7 @@ test("what would reach another path or remove a limit by accident is not sent", 
 test("reads are set, and a leader that ignores them is reported", async () => {
   const name = named("fresh");
   assert.equal((await admin.createDatabase(name, { reads: "fresh" })).reads, "fresh");
+  assert.equal((await admin.setReads(name, "global")).reads, "global");
   assert.equal((await admin.setReads(name, "session")).reads, undefined);
   const ignored = through(withoutNewSettings).createDatabase(named("not-fresh"), { reads: "fresh" });
   await assert.rejects(ignored, /exists, but without fresh reads.*before 0\.4\.0/);

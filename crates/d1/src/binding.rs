@@ -87,6 +87,10 @@ async fn run(gateway: &D1Gateway, database: Result<String, Failure>, request: Re
             SqlOutcome::Here(_, answer) => {
                 let mut response = envelope::json(StatusCode::OK, Body::from(answer.results));
                 envelope::note_delivered(&mut response, answer.delivered);
+                envelope::note_lease(&mut response, answer.lease);
+                if options.ticket.is_some() {
+                    envelope::note_bookmark(&mut response, &answer.bookmark);
+                }
                 if session {
                     let token = HeaderValue::try_from(answer.bookmark.to_string())
                         .expect("hex digits and dashes");

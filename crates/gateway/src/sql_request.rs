@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
+use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed};
 use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
 use tidemark_protocol::sql::only_reads;
@@ -23,6 +24,7 @@ use tokio::task::spawn_blocking;
 
 use crate::access::{Caller, Purpose};
 use crate::gateway::Gateway;
+use crate::http::header;
 use crate::http::options::RequestOptions;
 use crate::http::paths::no_database;
 
@@ -162,6 +164,15 @@ impl Routable for SqlRequest<'_> {
     }
 
     fn forwarded(&self, response: Response) -> SqlOutcome {
+        // Only the leader's answer tells a replica without the database that a copy could serve such reads.
+        let delivered = header::text(response.headers(), header::DELIVERED);
+        if delivered.is_some_and(LeaseNote::is_global_read)
+            && self.is_query()
+            && self.gateway.health.parent().is_none()
+            && self.gateway.names.resolve(self.database).is_none()
+        {
+            self.gateway.names.missed(self.database);
+        }
         SqlOutcome::Forwarded(response)
     }
 

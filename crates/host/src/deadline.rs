@@ -40,6 +40,7 @@ impl Deadline {
             limit: self.limit,
             request,
             retry: None,
+            ticket: None,
         }
     }
 

@@ -192,7 +192,7 @@ async fn catch_up(
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
     let database = gateway.names.resolve(name);
     let is_fresh = options.freshness == Freshness::Any
-        && database.is_some_and(|it| gateway.names.reads(it) == Reads::Fresh);
+        && database.is_some_and(|it| gateway.names.reads(it) != Reads::Session);
     if !has_bookmark {
         let database = database.filter(|_| !options.forwarded && !is_fresh);
         let cache = &gateway.bookmarks;

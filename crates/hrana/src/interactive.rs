@@ -210,8 +210,10 @@ impl Stream<'_> {
             Ok(deadline) => deadline,
             Err(failure) => return Ok(Err(failure)),
         };
+        let mut call = self.caller.call(self.database, deadline, None);
+        call.ticket = self.options.ticket;
         let step = Step {
-            call: self.caller.call(self.database, deadline, None),
+            call,
             database: self.database,
             transaction,
             number,

@@ -249,7 +249,8 @@ impl Job<'_> {
         key: CacheKey,
         trusts_bookmarks: bool,
     ) -> ReadContract {
-        if options.freshness == Freshness::Any && self.gateway.names.reads(database) == Reads::Fresh
+        if options.freshness == Freshness::Any
+            && self.gateway.names.reads(database) != Reads::Session
         {
             return ReadContract::Primary;
         }
@@ -307,6 +308,7 @@ impl Job<'_> {
         }
         if let Some(delivered) = stream.delivered {
             envelope::note_delivered(&mut response, delivered);
+            envelope::note_lease(&mut response, stream.lease);
         }
         Ok(Reply::Http(response))
     }

@@ -14,6 +14,7 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::sql_request::{has_shape, reused_request_id};
 use tidemark_protocol::dump::TruncationCheck;
 use tidemark_protocol::interactive::Mode;
+use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::{AnswerLimit, RowShape};
 use tidemark_protocol::sql::only_reads;
@@ -115,6 +116,7 @@ pub(super) struct Stream<'r> {
     pub(super) seen: Option<Bookmark>,
     pub(super) wrote: bool,
     pub(super) delivered: Option<Delivered>,
+    pub(super) lease: Option<LeaseNote>,
     /// The index of the current request in the pipeline, and of the current statement in its batch or text.
     pub(super) place: (usize, usize),
     bytes: usize,
@@ -142,6 +144,7 @@ impl<'r> Stream<'r> {
             seen,
             wrote: false,
             delivered: None,
+            lease: None,
             place: (0, 0),
             bytes: 0,
         }
@@ -483,6 +486,8 @@ impl<'r> Stream<'r> {
         }
         self.bytes += answer.results.len();
         self.delivered = Some(answer.delivered);
+        let waited = answer.lease.filter(|it| *it != LeaseNote::GlobalRead);
+        self.lease = waited.or(self.lease);
         if let Some(state) = &answer.connection {
             self.state.keep(state);
         }

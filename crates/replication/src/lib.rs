@@ -6,6 +6,7 @@
 //! | [`Shipper`] | sends them to replicas, over one WebSocket each |
 //! | [`ImageSender`] | sends the pages that a replica, a voter or another cell lacks |
 //! | [`Source`] | is what the shipper needs from its node, a leader or a parent |
+//! | [`Leases`] | knows the replicas that a write to a `global` database must wait for |
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |
 //! | [`scrub`] | rereads all copies of a node, to find damage |
@@ -17,6 +18,7 @@ mod config;
 pub mod database_metrics;
 pub mod embedded;
 mod feed;
+mod leases;
 pub mod read;
 pub mod scrub;
 mod ship;
@@ -25,5 +27,6 @@ pub mod stream;
 
 pub use config::DatabaseConfig;
 pub use feed::{After, Feed};
+pub use leases::{HolderWait, Leases, Revocation};
 pub use ship::{ImageError, ImageSender, Jurisdictions, Shipper, ShipperConfig, ShipperMetrics};
 pub use source::{Source, Withheld};

@@ -236,5 +236,6 @@ pub fn answer(
         tally: rendered.tally,
         connection: rendered.connection,
         delivered,
+        lease: None,
     }
 }

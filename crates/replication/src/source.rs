@@ -22,6 +22,16 @@ pub trait Source: Debug + Send + Sync {
     /// waits for the result.
     fn confirm(&self, term: Term, is_urgent: bool) -> BoxFuture<'_, bool>;
 
+    /// Whether every node that may lead next would honour a read lease.
+    fn may_grant_leases(&self) -> bool {
+        false
+    }
+
+    /// Returns the committed position of a database, if its reads are `global`, this cell owns it, and `term` lasts.
+    fn position_if_global(&self, _database: LocalId, _term: Term) -> Option<Position> {
+        None
+    }
+
     /// Returns the voters of the cell, each with its base URL.
     fn voters(&self) -> Vec<(NodeId, String)>;
 

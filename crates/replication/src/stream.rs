@@ -25,6 +25,7 @@ pub mod ancestry;
 mod children;
 mod error;
 mod handshake;
+pub mod lease;
 mod pages;
 
 use std::ops::Range;
@@ -41,7 +42,7 @@ use self::pages::ENTRY_BYTES;
 pub use self::children::CHILDREN_MAX;
 pub use self::error::StreamError;
 pub use self::handshake::{
-    CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, HeldState, Introduction, Lineage,
+    CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, HeldState, Introduction, LEASE, Lineage,
     PACKED, PROBES, Parent, RESUMES, VOTER_LISTS, has_feature,
 };
 pub use self::pages::{Pages, PagesBuilder};

@@ -272,6 +272,11 @@ impl Forwarder {
         if options.is_open_ended {
             headers.remove(DEADLINE);
         }
+        let written = route.database.filter(|_| effect == Effect::MayWrite);
+        let ticket = written.and_then(|database| self.node.ticket(database));
+        if let Some(ticket) = &ticket {
+            headers.insert(header::TICKET, ticket.number.into());
+        }
         if head.extensions.get::<Upgrades>().is_some() {
             headers.extend(
                 Upgrades::HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))),
@@ -319,6 +324,11 @@ impl Forwarder {
                 Ok(answer) if is_not_leader(&answer) => Ok(Forwarded::NotRun(Ok(answer))),
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
+                    if let Some(ticket) = ticket
+                        && let Some(bookmark) = header::parsed(answer.headers(), header::BOOKMARK)
+                    {
+                        (ticket.on_answer)(bookmark);
+                    }
                     let fault = server_fault_kind(&answer);
                     if let Some(kind) = fault {
                         warn!(%upstream, request, kind, "a request that was passed on failed there");
@@ -418,6 +428,7 @@ impl Forwarder {
         let mut out = end_to_end(incoming);
         out.remove(HOST);
         out.remove(CONTENT_LENGTH);
+        out.remove(header::TICKET);
         // This node has checked the browser's origin. The other node would reject the request as cross-site.
         out.remove(ORIGIN);
         out.remove(SEC_FETCH_SITE);

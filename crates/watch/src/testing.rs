@@ -176,6 +176,7 @@ impl Copies for TestNode {
             repeated: false,
             tally: Default::default(),
             delivered: Default::default(),
+            lease: None,
             connection: None,
         }))
     }

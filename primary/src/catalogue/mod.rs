@@ -54,7 +54,7 @@ pub(crate) struct CatalogueView {
     pub(crate) directory: Arc<Directory>,
     /// The position of the state that [`Self::get`] returns. Subscribe to wait for a change.
     pub(crate) position: watch::Sender<Option<Position>>,
-    shipper: Arc<Shipper>,
+    pub(crate) shipper: Arc<Shipper>,
     archive: Option<Arc<Archive>>,
     manifest: ManifestFile,
     /// Set once the manifest records that the cluster has several cells.

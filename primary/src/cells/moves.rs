@@ -7,8 +7,9 @@ use async_trait::async_trait;
 use tidemark_consensus::{Command, Proposed, TableSnapshot};
 use tidemark_engine::Database;
 use tidemark_host::DiskPath;
-use tidemark_moves::{HeldDatabase, MovableCopies};
+use tidemark_moves::{HeldDatabase, Hold, MovableCopies};
 use tidemark_protocol::{Failure, LocalId, Statement, Term, Transaction};
+use tidemark_replication::Revocation;
 use tokio::sync::oneshot;
 
 use crate::catalogue::is_pending;
@@ -21,6 +22,17 @@ use crate::pipeline::{DatabaseAdmission, DatabaseHandle, WriterHold};
 pub(crate) struct VoterCopies {
     pub(crate) history: Arc<PastStates>,
     pub(crate) membership: Arc<Membership>,
+}
+
+/// Pauses a database's writes, and keeps replicas from reading it under a lease.
+#[derive(Debug)]
+struct HoldWithoutLeases(Box<dyn Hold>, Revocation);
+
+impl Hold for HoldWithoutLeases {
+    fn set_in_doubt(&self, is_in_doubt: bool) {
+        self.0.set_in_doubt(is_in_doubt);
+        self.1.set_in_doubt(is_in_doubt);
+    }
 }
 
 impl VoterCopies {
@@ -59,7 +71,12 @@ impl MovableCopies for VoterCopies {
     }
 
     async fn hold(&self, term: Term, database: LocalId) -> Result<HeldDatabase, Failure> {
-        WriterHold::take(self.handle(database).await?, term).await
+        // Revoke first, so that writes do not pause while the leader waits for a holder.
+        let leases = &self.history.catalogue.shipper.leases;
+        let revocation = leases.revoke(database, term).await;
+        let held = WriterHold::take(self.handle(database).await?, term).await?;
+        let hold = Box::new(HoldWithoutLeases(held.hold, revocation));
+        Ok(HeldDatabase { hold, ..held })
     }
 
     /// Proposes a transaction to Raft, bypassing the database's writer, which applies it later as a follower would.

@@ -195,6 +195,18 @@ impl Databases {
         }
     }
 
+    /// Returns a committed position that includes every answered write, without opening the database.
+    pub(crate) fn newest_committed(&self, database: LocalId) -> Option<Position> {
+        // The writer gets a transaction before the feed does, and may answer at once.
+        let queued = self.peek(database).and_then(|handle| handle.newest());
+        let known = [
+            queued,
+            self.position(database),
+            self.context.feed.newest(database),
+        ];
+        known.into_iter().flatten().max_by(Position::age)
+    }
+
     /// The applied position. It is `None` if the database is not here, or its files are damaged.
     pub(crate) fn position(&self, database: LocalId) -> Option<Position> {
         match self.slots.read().get(&database)? {

@@ -7,7 +7,7 @@ use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_s
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
-use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Statement};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Reads, RequestId, Statement};
 
 use super::Leader;
 use crate::catalogue::describe;
@@ -26,6 +26,7 @@ impl Leader<'_> {
         if !listed && request.is_none() {
             return Err(Failure::no_database(uuid));
         }
+        let revocation = self.shipper.leases.revoke(database, self.term).await;
         let last_deletion_ms = match &entry {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
             None => None,
@@ -64,13 +65,11 @@ impl Leader<'_> {
             let expiry_ms = self.context.environment.clock.expiry_ms();
             statements.extend(row.record_deletion(&writes, expiry_ms, random));
         }
-        let deleted = self
-            .write_if_owned((database, uuid), statements, request)
-            .await?;
+        let write = Box::pin(self.write_if_owned((database, uuid), statements, request));
+        let deleted = self.change_catalogue(Some(revocation), write).await?;
         if !listed && !deleted.wrote {
             return Err(Failure::no_database(uuid));
         }
-        self.catalogue.refresh_after_write().await?;
         self.cluster.wait_for_outbox().await;
         Ok(Deleted { lacks_last_state })
     }
@@ -111,9 +110,12 @@ impl Leader<'_> {
                 statements.extend(settings::restrict(database, &edit));
             }
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
-            self.write_if_owned((database, uuid), statements, request)
-                .await?;
-            self.catalogue.refresh_after_write().await?;
+            let mut revocation = None;
+            if edit.reads.is_some_and(|reads| reads != Reads::Global) {
+                revocation = Some(self.shipper.leases.revoke(database, self.term).await);
+            }
+            let write = Box::pin(self.write_if_owned((database, uuid), statements, request));
+            self.change_catalogue(revocation, write).await?;
             self.cluster.wait_for_outbox().await;
         }
         Ok(info)

@@ -25,7 +25,10 @@ impl Leader<'_> {
             .await?;
         let file = within(deadline, self.open_sql(file)).await??;
         let written = handle.import(file, call, self.term, deadline);
-        let written = written.await?;
+        let written = written.await;
+        let outcome = written.as_ref().map(|it| it.position);
+        self.await_holders(handle.id(), outcome, &call).await?;
+        let written = written?;
         // Without a commit, nothing proves yet that this node still leads.
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Err(not_leading());

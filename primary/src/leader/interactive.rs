@@ -1,8 +1,8 @@
 //! Passes one request of an interactive transaction (BEGIN, statements, COMMIT or ROLLBACK) to `pipeline::interactive`.
 
 use tidemark_host::Deadline;
-use tidemark_protocol::Failure;
-use tidemark_protocol::interactive::{Action, Step, StepResult};
+use tidemark_protocol::interactive::{Action, EndReason, Step, StepResult};
+use tidemark_protocol::{Call, Failure};
 
 use super::Leader;
 use crate::pipeline::{StepOutcome, StepRunner, WriteResult};
@@ -24,6 +24,7 @@ impl Leader<'_> {
             deadline,
             confirm: || self.confirm_or_time_out(deadline),
         };
+        let commits = matches!(step.action, Action::Commit);
         let outcome = match step.action {
             Action::Begin { mode } => {
                 let after = self.check_bookmark(&catalogue, &handle, step.read, deadline);
@@ -40,10 +41,32 @@ impl Leader<'_> {
             StepOutcome::Done(rendered, position) => {
                 // `of_read` also suits a COMMIT, because an answer does not show whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
-                StepResult::Answer(result.into_answer(catalogue.bookmark_key(), handle.id()))
+                let mut answer = result.into_answer(catalogue.bookmark_key(), handle.id());
+                if commits {
+                    answer.lease = self
+                        .await_holders(handle.id(), Ok(position), &step.call)
+                        .await?;
+                }
+                StepResult::Answer(answer)
             }
-            StepOutcome::Refused { failure, is_open } => StepResult::Refused { failure, is_open },
-            StepOutcome::Ended(reason) => StepResult::Ended(reason),
+            StepOutcome::Refused { failure, is_open } => {
+                self.await_holders(handle.id(), Err(&failure), &step.call)
+                    .await?;
+                StepResult::Refused { failure, is_open }
+            }
+            StepOutcome::Ended(reason) => {
+                if reason == EndReason::Committed
+                    && let Some(position) = self.databases.newest_committed(handle.id())
+                {
+                    // This answer has no bookmark, so the forwarding replica must confirm too.
+                    let call = Call {
+                        ticket: None,
+                        ..step.call
+                    };
+                    self.await_holders(handle.id(), Ok(position), &call).await?;
+                }
+                StepResult::Ended(reason)
+            }
             StepOutcome::OutOfOrder => StepResult::OutOfOrder,
             StepOutcome::NotLeading => StepResult::Forward(self.tracker.forward()?),
         })

@@ -13,6 +13,7 @@ mod branch;
 mod create;
 mod embedded;
 pub(crate) mod erase;
+mod holders;
 mod import;
 mod index_advice;
 mod interactive;

@@ -6,6 +6,7 @@
 //! 4. It runs the statements on a reader. If SQLite reports that they only read, the request is done.
 //! 5. Otherwise the writer runs them ([`crate::pipeline`]). Their commit proves that this node leads. If they wrote nothing, a
 //!    majority must confirm the leadership.
+//! 6. The writer's answer waits for the holders of read leases ([`super::holders`]).
 
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use tidemark_catalogue::epoch_ends::{AncestryQuery, lost_bookmark};
 use tidemark_engine::ReadError;
 use tidemark_host::Deadline;
 use tidemark_moves::past::Search;
+use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
-    Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Right, Rules, Seq,
+    Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Reads, Right,
+    Rules, Seq,
 };
 use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
@@ -40,10 +43,10 @@ impl Leader<'_> {
         let (mut catalogue, uuid) = (self.catalogue.require()?, request.database);
         let database = catalogue.local(uuid);
         let check_owned = |catalogue: &Catalogue| match catalogue.owned(database) {
-            Some(_) => Ok(()),
+            Some(entry) => Ok(entry.attributes.reads),
             None => Err(Failure::no_database(uuid)),
         };
-        check_owned(&catalogue)?;
+        let is_global = check_owned(&catalogue)? == Some(Reads::Global);
         self.context.burst_pacer.note_request(database);
         let handle = match self.databases.get(database) {
             Some(handle) => handle.named(Some(uuid))?,
@@ -69,8 +72,9 @@ impl Leader<'_> {
         let key = *catalogue.bookmark_key();
         // Release the catalogue before waiting for the write: while it is held, each update, such as a move's, must clone it.
         drop(catalogue);
-        let answer = |written: WriteResult, delivered| Answer {
+        let answer = |written: WriteResult, delivered, lease| Answer {
             delivered,
+            lease,
             ..written.into_answer(&key, database)
         };
         let mut delivered = Delivered::default();
@@ -81,19 +85,27 @@ impl Leader<'_> {
             };
             delivered = met;
             if let Some(read) = self.read(&handle, &mut request, deadline).await? {
-                return Ok(Some(answer(read, delivered)));
+                let is_plain =
+                    || request.read == ReadContract::Primary && request.freshness == Freshness::Any;
+                let lease = (is_global && is_plain()).then_some(LeaseNote::GlobalRead);
+                return Ok(Some(answer(read, delivered, lease)));
             }
         }
         self.check_not_written_before(&handle, request.call.request)
             .await?;
-        let written = Box::pin(handle.write(request, after, self.term, deadline)).await?;
+        let call = request.call;
+        let written = Box::pin(handle.write(request, after, self.term, deadline)).await;
+        drop(handle);
+        let outcome = written.as_ref().map(|it| it.position);
+        let lease = self.await_holders(database, outcome, &call).await?;
+        let written = written?;
         if !written.wrote && !self.confirm_or_time_out(deadline).await? {
             return Ok(None);
         }
         if written.wrote || written.repeated {
             delivered.staleness = None;
         }
-        Ok(Some(answer(written, delivered)))
+        Ok(Some(answer(written, delivered, lease)))
     }
 
     /// Checks the request's bookmark (step 2). Returns its sequence number, or `None` if this node may no longer lead. The next write

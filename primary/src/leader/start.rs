@@ -36,7 +36,9 @@ impl LeaderResources {
         self.membership.prepare_clock_to_lead().await;
         self.membership.note_older_members();
         let resources = self;
-        Leader { resources, term }.prepare().await?;
+        let leader = Leader { resources, term };
+        leader.prepare().await?;
+        leader.inherit_leases();
         self.membership.note_recorded_upgrade();
         self.membership.record_clock_steps(term).await;
         self.tracker.serving.send_if_modified(|serving| {

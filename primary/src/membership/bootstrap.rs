@@ -219,6 +219,7 @@ mod tests {
             location: None,
             backup: None,
             knows_cells: true,
+            honours_leases: true,
             room: None,
             clock: None,
             links: Default::default(),

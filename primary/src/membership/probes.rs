@@ -81,6 +81,10 @@ impl Membership {
             .note_answer(member.node, its_links.unwrap_or_default());
         let answer = answer?;
         note_room(answer.room);
+        let honours = &self.tracker.honours_leases;
+        honours
+            .lock()
+            .insert(answer.incarnation, answer.honours_leases);
         let location = answer.location.as_ref();
         let region = match location {
             Some(location) => Some(location.region.clone()),

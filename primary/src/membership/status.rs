@@ -46,6 +46,7 @@ impl Membership {
             backup: self.has_backup(self.config.node),
             clock: Some(self.clock.reading()),
             knows_cells: true,
+            honours_leases: true,
             links,
             room: Some(room_of(self.consensus.disk_space_for_leader())),
         }

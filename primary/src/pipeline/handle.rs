@@ -87,6 +87,7 @@ impl WriteResult {
             tally: self.rendered.tally,
             connection: self.rendered.connection,
             delivered: Delivered::default(),
+            lease: None,
         }
     }
 }

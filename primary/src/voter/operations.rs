@@ -80,8 +80,13 @@ impl Primary {
                 within(deadline, leader.preview(id, to, deadline)).await?
             }),
             Operation::Restore(id, to, if_newest) => boxed(async move {
-                let restored = leader().await?.restore(id, to, if_newest, call).await?;
-                self.ok_unless_replaced(restored).await
+                let restored = leader().await?.restore(id, to, if_newest, call).await;
+                let outcome = restored.as_ref().map(|it| it.bookmark.claimed());
+                let database = self.catalogue.local(id);
+                self.resources
+                    .await_holders(database, outcome, &call)
+                    .await?;
+                self.ok_unless_replaced(restored?).await
             }),
             Operation::Undelete(id, name) => {
                 boxed(async move { leader().await?.undelete(id, name, call).await })

@@ -17,6 +17,7 @@ mod install;
 mod interactive;
 mod large;
 mod layers;
+mod leases;
 mod regions;
 mod releases;
 mod repair;

@@ -138,7 +138,7 @@ impl Follower {
 }
 
 /// Serves the stream of a primary.
-async fn serve(primary: &Arc<Primary>) -> (SocketAddr, JoinHandle<std::io::Result<()>>) {
+pub(crate) async fn serve(primary: &Arc<Primary>) -> (SocketAddr, JoinHandle<std::io::Result<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let server = axum::serve(listener, primary.routes()).into_future();

@@ -18,6 +18,7 @@ use crate::contract::Why;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
 use crate::interactive::{Step, StepResult};
+use crate::lease::Ticket;
 use crate::placement::CellId;
 use crate::reads::Reads;
 
@@ -136,6 +137,12 @@ pub trait Names: Send + Sync {
     fn reads(&self, database: DatabaseId) -> Reads {
         let _ = database;
         Reads::Session
+    }
+
+    /// Returns the ticket to send with forwarded SQL, if this replica reads the database under a lease.
+    fn ticket(&self, name_or_id: &str) -> Option<Ticket> {
+        let _ = name_or_id;
+        None
     }
 
     /// Looks up in memory the UUID of the database that the engine knows by this local id.

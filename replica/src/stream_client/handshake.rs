@@ -9,8 +9,8 @@ use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{NodeId, Region, Term};
 use tidemark_replication::stream::{
-    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, PACKED, PAYLOAD_BYTES_MAX,
-    PROBES, RESUMES, ReplicaMessage, SourceMessage, VOTER_LISTS, has_feature,
+    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, LEASE, PACKED,
+    PAYLOAD_BYTES_MAX, PROBES, RESUMES, ReplicaMessage, SourceMessage, VOTER_LISTS, has_feature,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -50,6 +50,8 @@ pub(super) struct OpenStream {
     pub(super) resumes: bool,
     /// Whether the source accepts the list of children.
     pub(super) takes_children: bool,
+    /// Whether the source grants read leases.
+    pub(super) grants_leases: bool,
     pub(super) read: ByteCounter,
     pub(super) written: ByteCounter,
 }
@@ -94,8 +96,8 @@ pub(super) async fn open_stream(
 
     let features = answer.headers().get(headers::STREAM);
     let features = features.and_then(|features| features.to_str().ok());
-    let [has_probes, resumes, takes_children] =
-        [PROBES, RESUMES, CHILDREN].map(|word| has_feature(features.unwrap_or_default(), word));
+    let [has_probes, resumes, takes_children, grants_leases] = [PROBES, RESUMES, CHILDREN, LEASE]
+        .map(|word| has_feature(features.unwrap_or_default(), word));
 
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));
@@ -157,6 +159,7 @@ pub(super) async fn open_stream(
         has_probes,
         resumes,
         takes_children,
+        grants_leases,
         read,
         written,
     })

@@ -219,6 +219,7 @@ pub fn answer(results: Bytes) -> Answer {
             ..Tally::default()
         },
         delivered: Delivered::default(),
+        lease: None,
     }
 }
 

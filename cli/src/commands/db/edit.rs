@@ -24,7 +24,7 @@ pub(super) struct Args {
     #[arg(long, group = "change", value_parser = PossibleValuesParser::new(["full", "read", "none"])
         .try_map(|name| serde_json::from_value::<DatabaseAccess>(name.into())))]
     access: Option<DatabaseAccess>,
-    /// Where reads without a bookmark run: 'session' at any node, or 'fresh' at the leader, which misses no write
+    /// Where reads without a bookmark run: 'session' at any node, 'fresh' at the leader, or 'global' at replicas that writes wait for. Only 'session' can miss a write
     #[arg(long, group = "change")]
     reads: Option<Reads>,
     /// How long to wait until every node confirms --reads

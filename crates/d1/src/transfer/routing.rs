@@ -15,7 +15,8 @@ pub(super) async fn route_to_leader(
     call: &DatabaseCall<'_>,
     effect: Effect,
 ) -> Result<ProbeOutcome, Failure> {
-    route_by(ReadContract::Primary, call, effect).await
+    // With `OnMiss::Forward`, a replica could answer under its lease.
+    route_by(ReadContract::Primary, OnMiss::Error, call, effect).await
 }
 
 /// Like [`route_to_leader`], but exports locally if the client accepts any state (`first-unconstrained` with `OnMiss::Stale`).
@@ -28,18 +29,20 @@ pub(super) async fn route_export(
         && options.freshness == Freshness::Any
         && options.on_miss == OnMiss::Stale;
     if takes_any {
-        return route_by(options.read, call, effect).await;
+        return route_by(options.read, options.on_miss, call, effect).await;
     }
     route_to_leader(call, effect).await
 }
 
 async fn route_by(
     read: ReadContract,
+    on_miss: OnMiss,
     call: &DatabaseCall<'_>,
     effect: Effect,
 ) -> Result<ProbeOutcome, Failure> {
     let options = RequestOptions {
         read,
+        on_miss,
         ..call.options
     };
     let (gateway, head, body) = (call.gateway, call.head, call.body());

@@ -2,7 +2,7 @@
 //!
 //! A GET reads at the receiving node, through its cache of query results. A POST runs as a transaction at the leader, so that its
 //! `require` checks never see stale data. Both are retried if the cached definition of the statement turns out to be outdated.
-//! If the database's reads are `fresh`, a GET without a bookmark goes to the leader too.
+//! If the database's reads are `fresh`, a GET without a bookmark goes to the leader too. If they are `global`, it may use a lease.
 //!
 //! The retry of a committed write must succeed, even if a migration has since removed or changed the statement. So before refusing a
 //! write, the node checks whether its request id has already committed.
@@ -28,7 +28,7 @@ use tidemark_gateway::usage;
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, ReadContract, Reads,
+    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, OnMiss, ReadContract, Reads,
     RequestId, Right, Statement, failure_texts,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
@@ -87,6 +87,8 @@ pub(crate) async fn run(
             options.read == ReadContract::Primary && options.freshness == Freshness::Any;
         let arguments = if is_post {
             (options.read, options.freshness) = (ReadContract::Primary, Freshness::Any);
+            // With `OnMiss::Forward`, a replica could answer under its lease.
+            options.on_miss = OnMiss::Error;
             read_body(body, &options).await?
         } else {
             read_url(&head, &mut options)?
@@ -186,7 +188,7 @@ impl Routable for Call<'_> {
         self.caller.check(database, Right::Read)?;
         self.caller.check_rate(database)?;
         let mut options = *options;
-        if self.is_plain_read && gateway.names.reads(database) == Reads::Fresh {
+        if self.is_plain_read && gateway.names.reads(database) != Reads::Session {
             options.read = ReadContract::Primary;
         }
         let options = &options;
@@ -365,6 +367,7 @@ impl Call<'_> {
             false => envelope::note_bookmark(&mut response, &answer.bookmark),
         }
         envelope::note_delivered(&mut response, answer.delivered);
+        envelope::note_lease(&mut response, answer.lease);
         Ok(Attempt::Done(response))
     }
 

@@ -12,6 +12,7 @@ mod error;
 mod image_sender;
 mod images;
 mod jurisdictions;
+mod lease_connection;
 mod lineage;
 mod metrics;
 mod replica_stream;
@@ -45,9 +46,11 @@ pub use self::metrics::Metrics as ShipperMetrics;
 use self::metrics::{Metrics, ReplicaCollector};
 use self::replica_stream::Request;
 use crate::feed::Feed;
+use crate::leases::Leases;
 use crate::source::Source;
+use crate::stream::lease::READ_BUFFER_BYTES;
 use crate::stream::{
-    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, Lineage, PACKED,
+    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, LEASE, Lineage, PACKED,
     PAYLOAD_BYTES_MAX, PROBES, RESUMES, VOTER_LISTS, has_feature,
 };
 
@@ -75,6 +78,8 @@ pub struct ShipperConfig {
 pub struct Shipper {
     /// A voter keeps this up to date with its catalogue.
     pub jurisdictions: Jurisdictions,
+    /// The read leases of the replicas. A parent grants none.
+    pub leases: Arc<Leases>,
     config: ShipperConfig,
     source: Box<dyn Source>,
     feed: Arc<Feed>,
@@ -102,6 +107,7 @@ impl Shipper {
         let metrics = Metrics::new(registry);
         Arc::new(Self {
             is_parent: false,
+            leases: Arc::new(Leases::new(registry)),
             orphans,
             ..Self::of_parent(config, source, feed, threads, stop, metrics)
         })
@@ -118,6 +124,7 @@ impl Shipper {
     ) -> Self {
         Self {
             jurisdictions: Jurisdictions::new(Arc::clone(&feed)),
+            leases: Arc::default(),
             config,
             source,
             feed,
@@ -186,13 +193,20 @@ impl Shipper {
             supports_cells,
             _orphan: orphan,
         };
-        let mut response = upgrade
+        let mut offered = vec![PROBES, RESUMES, CHILDREN];
+        offered.extend((!self.is_parent).then_some(LEASE));
+        let upgrade = upgrade
             .max_message_size(REPLICA_MESSAGE_BYTES_MAX)
-            .max_frame_size(REPLICA_MESSAGE_BYTES_MAX)
-            .on_upgrade(move |socket| replica_stream::serve(self, request, socket));
+            .max_frame_size(REPLICA_MESSAGE_BYTES_MAX);
+        let mut response = if has_feature(features, LEASE) && !self.is_parent {
+            let (term, admitted) = (introduction.term, request.admitted);
+            let upgrade = upgrade.read_buffer_size(READ_BUFFER_BYTES);
+            upgrade.on_upgrade(move |socket| lease_connection::serve(self, term, admitted, socket))
+        } else {
+            upgrade.on_upgrade(move |socket| replica_stream::serve(self, request, socket))
+        };
         let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-        let features = [PROBES, RESUMES, CHILDREN].join(", ");
-        let features = HeaderValue::try_from(features).expect("plain ASCII");
+        let features = HeaderValue::try_from(offered.join(", ")).expect("plain ASCII");
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(STREAM), features);
         headers.insert(HeaderName::from_static(SOURCE), introduction);

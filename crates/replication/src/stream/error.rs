@@ -37,6 +37,8 @@ pub enum StreamError {
     Region { reason: String },
     #[error("stream message names the URL of a voter badly: {reason}")]
     Url { reason: String },
+    #[error("stream message has bad JSON: {reason}")]
+    Json { reason: String },
     #[error("stream message carries a bad transaction")]
     Transaction(#[from] TransactionError),
 }

@@ -21,6 +21,8 @@ pub const CELLS: &str = "cells";
 pub const CHILD: &str = "child";
 /// Feature flag: the source accepts a parent replica's list of children.
 pub const CHILDREN: &str = "children";
+/// Feature flag: the source grants read leases. From a replica, it asks for the connection of a lease instead of a stream.
+pub const LEASE: &str = "lease";
 
 /// The code with which a source closes the stream when a replica holds a state that the source [lacks](Lineage::Lacks). The
 /// reason is the UUID of the database.

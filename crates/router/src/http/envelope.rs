@@ -16,6 +16,7 @@ use serde::Serialize;
 use tidemark_protocol::d1::{
     ENVELOPE_HEAD, ENVELOPE_TAIL, Envelope, ErrorItem, ResultInfo, write_failure, write_success,
 };
+use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, Delivered, Failure, FailureKind, Why, headers};
 
@@ -33,7 +34,6 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const REPEATED: HeaderName = HeaderName::from_static(headers::REPEATED);
-const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 const FAILURE: HeaderName = HeaderName::from_static(headers::FAILURE);
 const SHOULD_RETRY: HeaderName = HeaderName::from_static(headers::SHOULD_RETRY);
 
@@ -53,6 +53,7 @@ pub fn answer(answer: Answer) -> Response {
         note_bookmark(&mut response, &answer.bookmark);
     }
     note_delivered(&mut response, answer.delivered);
+    note_lease(&mut response, answer.lease);
     response
 }
 
@@ -80,15 +81,28 @@ pub fn note_delivered(response: &mut Response, delivered: Delivered) {
     } else {
         HeaderValue::try_from(delivered.to_string()).expect("plain ASCII")
     };
-    response.headers_mut().insert(DELIVERED, text);
+    response.headers_mut().insert(header::DELIVERED, text);
+}
+
+/// Appends a [`LeaseNote`] to `tidemark-delivered`.
+pub fn note_lease(response: &mut Response, note: Option<impl std::fmt::Display>) {
+    if let Some(note) = note
+        && let Some(before) = header::text(response.headers(), header::DELIVERED)
+    {
+        let text = HeaderValue::try_from(format!("{before}, {note}")).expect("plain ASCII");
+        response.headers_mut().insert(header::DELIVERED, text);
+    }
 }
 
 /// Adds to another node's `tidemark-delivered` why the request was forwarded, and after how long.
 pub fn note_forwarded(response: &mut Response, why: Why, waited: Duration) {
-    let there = header::parsed(response.headers(), DELIVERED);
+    let text = header::text(response.headers(), header::DELIVERED);
+    let there = text.and_then(|text| text.parse::<Delivered>().ok());
+    let note = text.and_then(LeaseNote::find).map(str::to_owned);
     if there.is_some() || response.status().is_success() {
         let there: Delivered = there.unwrap_or_default();
         note_delivered(response, there.forwarded(why, waited));
+        note_lease(response, note);
     }
 }
 

@@ -9,9 +9,11 @@ use tidemark_protocol::headers;
 pub const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 pub const CLAIMS: HeaderName = HeaderName::from_static(headers::CLAIMS);
 pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
+pub const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGION);
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
 pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
+pub const TICKET: HeaderName = HeaderName::from_static(headers::TICKET);
 /// The host that the client used, as passed on by proxies and nodes. `FORWARDED_PROTO` has the scheme.
 pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     Failure, FailureKind, Freshness, OnMiss, ReadContract, RequestId, Retry, headers,
 };
 
-use crate::http::header::BOOKMARK;
+use crate::http::header::{self, BOOKMARK};
 
 /// All headers that are read here have this prefix, except the session's bookmark.
 const HEADER_PREFIX: &str = "tidemark-";
@@ -27,6 +27,8 @@ pub struct RequestOptions {
     pub on_miss: OnMiss,
     pub request: Option<RequestId>,
     pub retry: Option<Retry>,
+    /// See [`tidemark_protocol::Call::ticket`].
+    pub ticket: Option<u64>,
     pub form: ValueForm,
     /// Another node forwarded the request to this one.
     pub forwarded: bool,
@@ -78,6 +80,7 @@ impl RequestOptions {
                 on_miss: OnMiss::default(),
                 request: None,
                 retry: None,
+                ticket: None,
                 form: ValueForm::default(),
                 forwarded: false,
                 is_open_ended: false,
@@ -109,6 +112,7 @@ impl RequestOptions {
             on_miss: parsed(from, headers::ON_MISS)?.unwrap_or_default(),
             request,
             retry: parsed(from, headers::RETRY)?,
+            ticket: header::parsed(from, header::TICKET),
             form,
             forwarded: from.contains_key(headers::FORWARDED_BY),
             is_open_ended: false,

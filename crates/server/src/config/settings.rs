@@ -354,7 +354,7 @@ settings! {
 
     /// What reads without a bookmark see in a new database [default: session]
     ///
-    /// With 'fresh' they go to the leader, and see every acknowledged write. Give all voters the same value.
+    /// With 'fresh' (at the leader) or 'global' (at replicas too) they see every acknowledged write. Give all voters the same value.
     #[arg(long, env = "TIDEMARK_DATABASE_READS", value_name = "READS", hide_short_help = true)]
     database_reads: Reads => database_reads: Reads = Reads::Session;
 

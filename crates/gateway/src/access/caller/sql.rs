@@ -36,7 +36,7 @@ impl Caller<'_> {
         options: &RequestOptions,
     ) -> Result<Execute, Failure> {
         let mut call = self.call(database, options.left()?, request);
-        call.retry = options.retry;
+        (call.retry, call.ticket) = (options.retry, options.ticket);
         Ok(Execute {
             read: options.read,
             freshness: options.freshness,

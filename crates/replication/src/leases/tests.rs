@@ -1,0 +1,110 @@
+//! Which answers wait, and for how long.
+
+use std::pin::pin;
+
+use futures_util::FutureExt;
+use tidemark_protocol::{Epoch, Seq, StateChecksum};
+
+use super::*;
+
+const DB: LocalId = LocalId::CATALOGUE;
+
+fn at(seq: u64) -> Option<Position> {
+    Some(Position {
+        epoch: Epoch::FIRST,
+        seq: Seq(seq),
+        checksum: StateChecksum(seq),
+    })
+}
+
+/// Adds a holder with a lease, and returns its first minimum too. All holders have the same id.
+fn hold(leases: &Leases, ticket: u64) -> (Arc<LeaseHolder>, Option<Position>) {
+    let holder = leases.add(NodeId(9), "OC".parse().expect("a region"));
+    assert!(leases.register(&holder, DB, ticket, || at(1)));
+    holder.grant();
+    let minimum = confirm(&holder);
+    (holder, minimum)
+}
+
+fn confirm(holder: &LeaseHolder) -> Option<Position> {
+    let update = holder.take_update(false);
+    holder.confirmed.send_replace(update.number);
+    update.minimums[&DB].position
+}
+
+#[tokio::test(start_paused = true)]
+async fn answer_waits_for_each_holder_but_the_one_that_forwarded() {
+    let leases = Leases::default();
+    let [(near, _), (far, _)] = [1, 2].map(|ticket| hold(&leases, ticket));
+    assert!(leases.announce(DB, at(1), None).is_none());
+    assert!(
+        leases
+            .announce(LocalId::from_bytes([7; 16]), at(2), None)
+            .is_none()
+    );
+    let mut first = pin!(
+        leases
+            .announce(DB, at(2), Some(1))
+            .expect("a wait")
+            .finish()
+    );
+    assert_eq!(first.as_mut().now_or_never(), None);
+    assert_eq!(confirm(&far), at(2));
+    assert_eq!(
+        first.now_or_never(),
+        Some(Some(LeaseNote::WaitedFor(NodeId(9))))
+    );
+    assert!(
+        leases.announce(DB, at(2), None).is_some(),
+        "a retry elsewhere"
+    );
+    assert_eq!(confirm(&near), at(2));
+    assert!(leases.announce(DB, at(2), None).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_connection_delays_answers_until_its_lease_is_over() {
+    let (leases, begun) = (Leases::default(), Instant::now());
+    let (holder, _) = hold(&leases, 1);
+    assert_eq!(leases.remove(&holder).now_or_never(), None);
+    leases
+        .announce(DB, at(2), None)
+        .expect("a wait")
+        .finish()
+        .await;
+    assert_eq!(begun.elapsed().as_secs(), HONOURED_FOR.as_secs());
+    assert!(leases.announce(DB, at(3), None).is_none());
+    assert_eq!(confirm(&holder), at(3), "a later grant would carry this");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_waits_only_for_global_databases_and_also_before_it_changes_one() {
+    let (leases, begun) = (Arc::new(Leases::default()), Instant::now());
+    leases.begin_term(Term(2), BTreeSet::from([DB]));
+    assert!(leases.is_used() && leases.announce(DB, at(2), None).is_some());
+    assert!(
+        leases
+            .announce(LocalId::from_bytes([7; 16]), at(2), None)
+            .is_none()
+    );
+    drop(leases.revoke(DB, Term(2)).await);
+    assert_eq!(begun.elapsed().as_secs(), HONOURED_FOR.as_secs());
+    assert!(leases.announce(DB, at(3), None).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_refuses_holders_until_its_outcome_is_known_or_the_term_ends() {
+    let leases = Arc::new(Leases::default());
+    let (holder, _) = hold(&leases, 1);
+    let mut revoking = pin!(leases.revoke(DB, Term(1)));
+    assert!(revoking.as_mut().now_or_never().is_none());
+    assert!(leases.announce(DB, at(2), None).is_some());
+    assert_eq!((confirm(&holder), hold(&leases, 2).1), (None, None));
+    drop(revoking.await);
+    assert_eq!(hold(&leases, 3).1, at(1));
+
+    leases.revoke(DB, Term(1)).await.set_in_doubt(true);
+    assert_eq!(hold(&leases, 4).1, None);
+    leases.begin_term(Term(2), BTreeSet::new());
+    assert_eq!(hold(&leases, 5).1, at(1));
+}

@@ -1,0 +1,75 @@
+//! Makes answers wait for the replicas that read a `global` database under a lease.
+//!
+//! Every answer of a database's writer passes [`LeaderResources::await_holders`]. `docs/internals/decisions/0015-read-leases.md` has
+//! the rules.
+
+use tidemark_host::Deadline;
+use tidemark_protocol::lease::LeaseNote;
+use tidemark_protocol::{Call, Failure, FailureKind, LocalId, Position, Reads};
+use tidemark_replication::Revocation;
+
+use super::{Leader, LeaderResources};
+use crate::failures::unknown;
+use crate::sabotage;
+
+impl LeaderResources {
+    /// Waits until no read can miss the state that an answer is based on. `outcome` has that state, or the request's failure.
+    pub(crate) async fn await_holders(
+        &self,
+        database: LocalId,
+        outcome: Result<Position, &Failure>,
+        call: &Call,
+    ) -> Result<Option<LeaseNote>, Failure> {
+        let leases = &self.shipper.leases;
+        if !leases.is_used() || sabotage::answers_before_holders() {
+            return Ok(None);
+        }
+        let wait = match outcome {
+            Ok(position) => leases.announce(database, Some(position), call.ticket),
+            // These failures may depend on the content. They have no bookmark, so the forwarding replica must confirm too.
+            Err(failure) if matches!(failure.kind, FailureKind::Sql | FailureKind::BadRequest) => {
+                leases.announce(database, self.databases.newest_committed(database), None)
+            }
+            Err(_) => None,
+        };
+        let Some(wait) = wait else { return Ok(None) };
+        let waited = Box::pin(Deadline::of(call).timeout(wait.finish())).await;
+        waited.map_err(|_| unknown(call.request, "the wait for read leases passed the deadline"))
+    }
+}
+
+impl Leader<'_> {
+    /// Starts the wait for the leases of earlier leaders. The catalogue must have all that they committed.
+    pub(super) fn inherit_leases(&self) {
+        let catalogue = self.catalogue.get();
+        let catalogue = catalogue.filter(|_| !sabotage::ignores_earlier_leases());
+        let entries = catalogue.iter().flat_map(|it| it.entries());
+        let global = entries.filter(|it| it.attributes.reads == Some(Reads::Global));
+        self.shipper
+            .leases
+            .begin_term(self.term, global.map(|it| it.id).collect());
+    }
+
+    /// Awaits a write to the catalogue, and then reads the catalogue. After an unknown outcome, the revocation lasts for the term.
+    pub(super) async fn change_catalogue<T>(
+        &self,
+        revocation: Option<Revocation>,
+        write: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        if let Some(revocation) = &revocation {
+            revocation.set_in_doubt(true);
+        }
+        let written = write.await;
+        if written.is_ok() {
+            self.catalogue.refresh_after_write().await?;
+        }
+        if let Some(revocation) = &revocation {
+            revocation.set_in_doubt(
+                written
+                    .as_ref()
+                    .is_err_and(|it| it.kind == FailureKind::Unknown),
+            );
+        }
+        written
+    }
+}
