@@ -3,3 +3,4 @@
 mod clients;
 pub(crate) mod embedded;
 mod platform;
+mod reads;
