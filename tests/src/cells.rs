@@ -12,7 +12,7 @@ use tidemark_deploy::{Link, Relay};
 
 use crate::api::{Api, Reply};
 use crate::cell::current_leader;
-use crate::cluster::CLUSTER_SECRET;
+use crate::cluster::{CLUSTER_SECRET, Place};
 use crate::node::Node;
 use crate::{agreement, program, wait};
 
@@ -28,6 +28,8 @@ pub struct Cells {
     /// The executable that new nodes run.
     pub program: PathBuf,
     flags: Vec<String>,
+    /// The relays through which far replicas reach the voters.
+    replica_relays: Vec<Relay>,
     // Declared last, so that the directory is removed after the processes are killed.
     directory: TempDir,
 }
@@ -48,6 +50,7 @@ impl Cells {
             voters: Vec::new(),
             replicas: Vec::new(),
             relays: Vec::new(),
+            replica_relays: Vec::new(),
             program: program.into(),
             flags: owned(&[&["--cluster-secret", Self::SECRET], flags].concat()),
             directory: directory.expect("make a temporary directory"),
@@ -130,8 +133,32 @@ impl Cells {
 
     /// Starts a replica whose upstream is this cell, and returns its index once it is ready.
     pub async fn add_replica(&mut self, region: &str, cell: usize, flags: &[&str]) -> usize {
-        let at = self.replicas.len();
         let upstreams: Vec<_> = self.voters[cell].iter().map(Node::url).collect();
+        self.start_replica(region, &upstreams, flags).await
+    }
+
+    /// Like [`Cells::add_replica`] for the home, but the replica reaches all present voters over the link of `place`.
+    pub async fn add_far_replica(&mut self, place: Place, flags: &[&str]) -> usize {
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let (mut urls, mut routes) = (Vec::new(), Vec::new());
+        for (cell, voters) in self.voters.iter().enumerate() {
+            for (at, voter) in voters.iter().enumerate() {
+                let relay = Relay::start(any, voter.address(), place.link, 0).await;
+                let relay = relay.expect("start a relay on loopback");
+                let url = format!("http://{}", relay.address());
+                routes.push(format!("{}={url}", Self::voter_id(cell, at)));
+                urls.push(url);
+                self.replica_relays.push(relay);
+            }
+        }
+        urls.truncate(self.voters[0].len());
+        let routes = routes.join(",");
+        let flags = [&["--via", routes.as_str()], flags].concat();
+        self.start_replica(place.region, &urls, &flags).await
+    }
+
+    async fn start_replica(&mut self, region: &str, upstreams: &[String], flags: &[&str]) -> usize {
+        let at = self.replicas.len();
         let upstreams = upstreams.join(",");
         let words = ["replica", "--region", region, "--upstream", &upstreams];
         let mut replica = self.node(&format!("replica-{at}"), &[&words, flags].concat());

@@ -12,6 +12,7 @@ mod operate;
 mod parents;
 mod past;
 mod project;
+mod reads;
 mod retries;
 mod routing;
 mod service;
