@@ -15,6 +15,7 @@ mod append;
 mod apps;
 mod bank;
 mod branch;
+mod bulk;
 mod catch_up;
 mod cell;
 mod changes;
@@ -23,6 +24,7 @@ mod density;
 mod empty;
 mod encrypted;
 mod faces;
+mod global_reads;
 mod history;
 mod http;
 mod interference;
@@ -180,6 +182,8 @@ enum Benchmark {
         #[arg(long, default_value = "docs")]
         docs: PathBuf,
     },
+    /// The setting `reads` with the value `global`, in six regions: reads, writes, faults, and what leases cost.
+    GlobalReads(global_reads::Args),
     /// The global rate limiter of `examples/`: what a verdict takes in each region, and how many requests limiters
     /// that count by themselves would let in. Writes both into its page.
     RateLimiter {
@@ -410,6 +414,7 @@ async fn main() -> anyhow::Result<()> {
             lag::run(writes, delay, pause).await
         }
         Benchmark::ReadYourWrites { pairs, docs } => read_your_writes::run(pairs, &docs).await,
+        Benchmark::GlobalReads(args) => global_reads::run(args).await,
         Benchmark::RateLimiter { takes, page } => rate_limiter::run(takes, &page).await,
         Benchmark::Sizes(args) => sizes::run(args).await,
         Benchmark::Branch(args) => branch::run(args).await,

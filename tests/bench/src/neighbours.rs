@@ -2,7 +2,6 @@
 //!
 //! The quiet tenant sends at a fixed rate, from a thread of its own. The noisy one does all that it can.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tidemark_tests::{Api, Cluster, Node};
 
+use crate::bulk;
 use crate::changes::Subscribers;
 use crate::load::{self, Request, post};
 use crate::median::median;
@@ -188,16 +188,7 @@ impl Noise {
     async fn prepare(self, node: &Node) -> anyhow::Result<Noisy<'_>> {
         let (folder, mut subscribers) = (tempfile::tempdir()?, None);
         match self {
-            Self::Import => {
-                let mut file =
-                    "DROP TABLE IF EXISTS bulk; CREATE TABLE bulk (id INTEGER PRIMARY KEY, v);\n"
-                        .to_owned();
-                for id in 0..200_000 {
-                    let text = String::from_iter((0..215).map(|_| fastrand::alphanumeric()));
-                    writeln!(file, "INSERT INTO bulk VALUES ({id}, '{text}');")?;
-                }
-                std::fs::write(folder.path().join("bulk.sql"), file)?;
-            }
+            Self::Import => bulk::write_file(folder.path())?,
             Self::VectorIndex => {
                 let vector = vec!["abs(random() % 1000)"; 32].join(" || ',' || ");
                 let create = "CREATE TABLE IF NOT EXISTS chunk (id INTEGER PRIMARY KEY, embedding F32_BLOB(32))";
@@ -257,13 +248,7 @@ impl Noisy<'_> {
                         .requests
                 }
                 Noise::Import => {
-                    let words = ["import", "bulk.sql", "--database", NOISY];
-                    let output = node.command(self.folder.path(), &words).await;
-                    ensure!(
-                        output.status.success(),
-                        "{}",
-                        String::from_utf8_lossy(&output.stderr)
-                    );
+                    bulk::import(node, self.folder.path(), NOISY).await?;
                     1
                 }
                 Noise::VectorIndex => {

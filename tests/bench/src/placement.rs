@@ -96,7 +96,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns a percentile, in milliseconds.
-fn ms(times: &mut [Duration], percent: usize) -> f64 {
+pub(crate) fn ms(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
     let time = times.get(times.len().saturating_sub(1) * percent / 100);
     time.map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)

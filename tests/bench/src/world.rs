@@ -2,7 +2,7 @@
 
 use tidemark_client::Client;
 use tidemark_deploy::distance;
-use tidemark_tests::{Cluster, Place};
+use tidemark_tests::{Cells, Cluster, Place};
 
 use crate::server::node_program;
 
@@ -23,13 +23,7 @@ pub(crate) struct Region {
 
 /// Starts the nodes. They stop when the cluster is dropped.
 pub(crate) async fn start() -> anyhow::Result<(Cluster, Vec<Region>)> {
-    let home = HOME.parse()?;
-    let mut places = Vec::new();
-    for name in AWAY {
-        let one_way = distance::one_way(&home, &name.parse()?);
-        let one_way = one_way.ok_or_else(|| anyhow::anyhow!("no distance to {name}"))?;
-        places.push(Place::at(name, one_way));
-    }
+    let places = places()?;
     let cluster = Cluster::start(&node_program()?, &places).await;
 
     let local = Cluster::client(&cluster.primary);
@@ -50,4 +44,25 @@ pub(crate) async fn start() -> anyhow::Result<(Cluster, Vec<Region>)> {
         });
     }
     Ok((cluster, regions))
+}
+
+/// Starts three voters in [`HOME`], and a replica in each of `places`.
+pub(crate) async fn with_three_voters(places: &[Place]) -> anyhow::Result<Cells> {
+    let mut cells = Cells::start(&node_program()?, &[(HOME, 3)]).await;
+    for place in places {
+        cells.add_far_replica(*place, &[]).await;
+    }
+    Ok(cells)
+}
+
+/// Returns the places of the replicas.
+pub(crate) fn places() -> anyhow::Result<Vec<Place>> {
+    let home = HOME.parse()?;
+    let mut places = Vec::new();
+    for name in AWAY {
+        let one_way = distance::one_way(&home, &name.parse()?);
+        let one_way = one_way.ok_or_else(|| anyhow::anyhow!("no distance to {name}"))?;
+        places.push(Place::at(name, one_way));
+    }
+    Ok(places)
 }
