@@ -1,6 +1,6 @@
 //! Makes answers wait for the replicas that read a `global` database under a lease.
 //!
-//! Every answer of a database's writer passes [`LeaderResources::await_holders`]. `docs/internals/decisions/0015-read-leases.md` has
+//! Every answer of a database's writer passes [`Leader::await_holders`]. `docs/internals/decisions/0015-read-leases.md` has
 //! the rules.
 
 use tidemark_host::Deadline;
@@ -8,11 +8,11 @@ use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::{Call, Failure, FailureKind, LocalId, Position, Reads};
 use tidemark_replication::Revocation;
 
-use super::{Leader, LeaderResources};
+use super::Leader;
 use crate::failures::unknown;
 use crate::sabotage;
 
-impl LeaderResources {
+impl Leader<'_> {
     /// Waits until no read can miss the state that an answer is based on. `outcome` has that state, or the request's failure.
     pub(crate) async fn await_holders(
         &self,
@@ -20,25 +20,33 @@ impl LeaderResources {
         outcome: Result<Position, &Failure>,
         call: &Call,
     ) -> Result<Option<LeaseNote>, Failure> {
+        // No other failure depends on the content, or reports an earlier commit.
+        if outcome.is_err_and(|it| !matches!(it.kind, FailureKind::Sql | FailureKind::BadRequest)) {
+            return Ok(None);
+        }
+        // The state may be the commit of a later leader, whose holders this node does not know.
+        if !self.consensus.fence().holds(self.term) && self.is_global(database) {
+            return Err(unknown(call.request, "this node lost its lead"));
+        }
         let leases = &self.shipper.leases;
         if !leases.is_used() || sabotage::answers_before_holders() {
             return Ok(None);
         }
         let wait = match outcome {
             Ok(position) => leases.announce(database, Some(position), call.ticket),
-            // These failures may depend on the content. They have no bookmark, so the forwarding replica must confirm too.
-            Err(failure) if matches!(failure.kind, FailureKind::Sql | FailureKind::BadRequest) => {
-                leases.announce(database, self.databases.newest_committed(database), None)
-            }
-            Err(_) => None,
+            // A failure has no bookmark, so the forwarding replica must confirm too.
+            Err(_) => leases.announce(database, self.databases.newest_committed(database), None),
         };
         let Some(wait) = wait else { return Ok(None) };
         let waited = Box::pin(Deadline::of(call).timeout(wait.finish())).await;
         waited.map_err(|_| unknown(call.request, "the wait for read leases passed the deadline"))
     }
-}
 
-impl Leader<'_> {
+    fn is_global(&self, database: LocalId) -> bool {
+        let catalogue = self.catalogue.get();
+        catalogue.and_then(|it| it.owned(database)?.attributes.reads) == Some(Reads::Global)
+    }
+
     /// Starts the wait for the leases of earlier leaders. The catalogue must have all that they committed.
     pub(super) fn inherit_leases(&self) {
         let catalogue = self.catalogue.get();
@@ -73,3 +81,6 @@ impl Leader<'_> {
         written
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -29,15 +29,19 @@ impl Leader<'_> {
             Action::Begin { mode } => {
                 let after = self.check_bookmark(&catalogue, &handle, step.read, deadline);
                 match after.await? {
-                    Some(after) => runner.begin(mode, after).await?,
-                    None => StepOutcome::NotLeading,
+                    Some(after) => runner.begin(mode, after).await,
+                    None => Ok(StepOutcome::NotLeading),
                 }
             }
-            Action::Run(run) => runner.run(step.call.rights, run).await?,
-            Action::Commit => runner.commit().await?,
-            Action::RollBack => runner.roll_back().await?,
+            Action::Run(run) => runner.run(step.call.rights, run).await,
+            Action::Commit => runner.commit().await,
+            Action::RollBack => runner.roll_back().await,
         };
-        Ok(match outcome {
+        if let Ok(StepOutcome::Refused { failure, .. }) | Err(failure) = &outcome {
+            self.await_holders(handle.id(), Err(failure), &step.call)
+                .await?;
+        }
+        Ok(match outcome? {
             StepOutcome::Done(rendered, position) => {
                 // `of_read` also suits a COMMIT, because an answer does not show whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
@@ -49,11 +53,7 @@ impl Leader<'_> {
                 }
                 StepResult::Answer(answer)
             }
-            StepOutcome::Refused { failure, is_open } => {
-                self.await_holders(handle.id(), Err(&failure), &step.call)
-                    .await?;
-                StepResult::Refused { failure, is_open }
-            }
+            StepOutcome::Refused { failure, is_open } => StepResult::Refused { failure, is_open },
             StepOutcome::Ended(reason) => {
                 if reason == EndReason::Committed
                     && let Some(position) = self.databases.newest_committed(handle.id())

@@ -188,6 +188,8 @@ impl Leader<'_> {
             }
             let entry = catalogue.owned(database);
             let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
+            // Wait first, because any voter replays a stored answer at once.
+            self.await_holders(database, Ok(present), &call).await?;
             let outcome = Outcome::AlreadyRestored(name(present));
             let statements = self.record_answer(call.request, entry, &outcome);
             if !statements.is_empty() {

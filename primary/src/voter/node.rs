@@ -14,15 +14,14 @@ use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::CommitScope;
-use tidemark_protocol::contract::DEADLINE_DEFAULT;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases,
-    NodeStatus, Outcome, ReplicaStatus, RevokedToken, Role,
+    NodeStatus, ReplicaStatus, RevokedToken, Role,
 };
 use tidemark_protocol::{
     Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
-    Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Rights, Sql,
+    Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Sql,
 };
 use tokio::time::sleep;
 
@@ -186,18 +185,7 @@ impl Lists for Primary {
         if self.catalogue.get().is_none() {
             return Ok(None);
         }
-        let first = self.resources.cluster.first_answer(request).await?;
-        if let Some(first) = &first
-            && let Outcome::AlreadyRestored(state) = &first.outcome
-        {
-            // The first try may still be waiting for the holders of read leases.
-            let call = Deadline::after(DEADLINE_DEFAULT).call(Rights::ALL, Some(request));
-            let database = self.catalogue.local(first.uuid);
-            self.resources
-                .await_holders(database, Ok(state.claimed()), &call)
-                .await?;
-        }
-        Ok(first)
+        self.resources.cluster.first_answer(request).await
     }
 
     async fn deleted(

@@ -80,12 +80,11 @@ impl Primary {
                 within(deadline, leader.preview(id, to, deadline)).await?
             }),
             Operation::Restore(id, to, if_newest) => boxed(async move {
-                let restored = leader().await?.restore(id, to, if_newest, call).await;
+                let leader = leader().await?;
+                let restored = leader.restore(id, to, if_newest, call).await;
                 let outcome = restored.as_ref().map(|it| it.bookmark.claimed());
                 let database = self.catalogue.local(id);
-                self.resources
-                    .await_holders(database, outcome, &call)
-                    .await?;
+                leader.await_holders(database, outcome, &call).await?;
                 self.ok_unless_replaced(restored?).await
             }),
             Operation::Undelete(id, name) => {
