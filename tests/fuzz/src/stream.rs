@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tidemark_net::Unpacker;
 use tidemark_protocol::Transaction;
+use tidemark_replication::stream::lease::{HolderMessage, LeaseMessage, Update};
 use tidemark_replication::stream::{ReplicaMessage, SourceMessage, message_bytes};
 
 use crate::memory::bounded;
@@ -55,6 +56,12 @@ fn message(bytes: &Bytes) {
     // Compare decoded messages, not bytes: a flag has several valid encodings.
     if let Ok(message) = follower {
         assert_eq!(ReplicaMessage::decode(&message.encode()), Ok(message));
+    }
+    if let Ok(message) = HolderMessage::decode(bytes) {
+        assert_eq!(HolderMessage::decode(&message.encode()), Ok(message));
+    }
+    if let Ok(update) = Update::decode(bytes) {
+        assert_eq!(Update::decode(&update.encode()), Ok(update));
     }
     if let Ok(message) = source {
         if let SourceMessage::Transaction { transaction, .. } = &message {

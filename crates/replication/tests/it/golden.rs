@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tidemark_protocol::node::ReplicaStatus;
 use tidemark_protocol::{NodeId, PageNo, Region, Term};
+use tidemark_replication::stream::lease::{HolderMessage, LeaseMessage, Minimum, Update};
 use tidemark_replication::stream::{Pages, PagesBuilder, ReplicaMessage, SourceMessage};
 
 use crate::values::{database, golden, page, position, transaction};
@@ -159,5 +160,31 @@ fn source_messages_are_written_and_read_as_ever() {
     for (name, want) in source_messages() {
         let stored = golden(&format!("v1/source-{name}.bin"), &want.encode());
         assert_eq!(SourceMessage::decode(&stored).unwrap(), want, "{name}");
+    }
+}
+
+#[test]
+fn lease_messages_are_written_and_read_as_ever() {
+    let (database, ticket, number) = (database(), u64::MAX, 3);
+    let (node, region) = (NodeId(9), "WEUR".parse().unwrap());
+    for (name, want) in [
+        ("hello", HolderMessage::Hello { node, region }),
+        ("renew", HolderMessage::Renew),
+        ("ping", HolderMessage::Ping),
+        ("register", HolderMessage::Register { database, ticket }),
+        ("release", HolderMessage::Release { database }),
+        ("confirm", HolderMessage::Confirm { number }),
+    ] {
+        let stored = golden(&format!("v1/lease-{name}.bin"), &want.encode());
+        assert_eq!(HolderMessage::decode(&stored).unwrap(), want, "{name}");
+    }
+    for (name, position) in [("update", Some(position())), ("revocation", None)] {
+        let want = Update {
+            number,
+            minimums: [(database, Minimum { ticket, position })].into(),
+            is_reply: true,
+        };
+        let stored = golden(&format!("v1/lease-{name}.bin"), &want.encode());
+        assert_eq!(Update::decode(&stored).unwrap(), want, "{name}");
     }
 }
