@@ -162,7 +162,7 @@ fn init(args: &NodesArgs, backup: Option<&str>, encrypts: bool) -> anyhow::Resul
         "The folder {shown}/{MONITORING} is for Prometheus, and holds no secret."
     );
     output += "In new databases, a read without a bookmark sees every acknowledged write. It takes a round trip to the leader, and \
-               fails without one. To let replicas answer it, create the database with --reads session.\n";
+               fails without one. To let replicas answer it, create the database with --reads global.\n";
     let url = primary[0].url();
     let _ = write!(
         output,
