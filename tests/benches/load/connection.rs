@@ -1,4 +1,4 @@
-//! An HTTP connection that sends prepared bytes, and parses only the status and the length of an answer.
+//! An HTTP connection that sends prepared bytes, and parses as little of an answer as it can.
 
 use std::net::SocketAddr;
 
@@ -11,6 +11,8 @@ const ANSWER_BYTES_MAX: usize = 4096;
 pub(crate) struct Connection {
     stream: TcpStream,
     buffer: Vec<u8>,
+    /// Whether an answer has said that the node closes the connection.
+    pub(crate) is_closing: bool,
 }
 
 impl Connection {
@@ -18,6 +20,7 @@ impl Connection {
         Ok(Self {
             stream: TcpStream::connect(address).await?,
             buffer: vec![0; ANSWER_BYTES_MAX],
+            is_closing: false,
         })
     }
 
@@ -30,7 +33,7 @@ impl Connection {
             let read = self.stream.read(&mut self.buffer[filled..]).await?;
             ensure!(read > 0, "the node closed the connection");
             filled += read;
-            if let Some(body) = complete_body(&self.buffer[..filled]) {
+            if let Some(body) = complete_body(&self.buffer[..filled], &mut self.is_closing) {
                 break filled - body.len();
             }
         };
@@ -45,7 +48,7 @@ impl Connection {
 }
 
 /// Returns the body once all of it has arrived. Unlike iterators, slice patterns are fast without optimisation.
-fn complete_body(mut rest: &[u8]) -> Option<&[u8]> {
+fn complete_body<'b>(mut rest: &'b [u8], is_closing: &mut bool) -> Option<&'b [u8]> {
     let mut length = None;
     loop {
         match rest {
@@ -61,6 +64,7 @@ fn complete_body(mut rest: &[u8]) -> Option<&[u8]> {
                 if let Some(digits) = line.strip_prefix(b"content-length: ") {
                     length = Some(number(digits));
                 }
+                *is_closing |= line.starts_with(b"connection: close");
                 rest = line;
             }
             [_, tail @ ..] => rest = tail,

@@ -146,7 +146,7 @@ impl Client {
                     self.note_failure(reason).await;
                 }
             }
-            if self.kind == Kind::Reconnect {
+            if self.kind == Kind::Reconnect || connection.is_closing {
                 connection.closed().await;
                 connection = Connection::open(self.node).await?;
             }
