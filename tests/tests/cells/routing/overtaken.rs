@@ -12,8 +12,8 @@ const TWO: &[(&str, usize)] = &[("ENAM", 1), ("WEUR", 1)];
 /// While the table has one row, this delays the next statement of its request.
 const LONG_READ: &str = "WITH RECURSIVE c(i) AS (SELECT count(*) FROM t HAVING count(*) = 1 \
                          UNION ALL SELECT i + 1 FROM c WHERE i < 3e6) SELECT count(*) FROM c";
-/// A longer deadline: on a busy machine, `LONG_READ` alone exceeds the default.
-const PATIENT: (&str, &str) = ("tidemark-deadline", "30s");
+/// The longest deadline. `LONG_READ` takes seconds of processor time, at a lower priority than the tests beside it.
+const PATIENT: (&str, &str) = ("tidemark-deadline", "120s");
 
 async fn create(cells: &Cells, cell: usize) {
     cells.create("shop", cell).await;
