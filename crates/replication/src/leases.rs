@@ -33,7 +33,9 @@ struct State {
     /// The databases that holders may read under the leases of earlier leaders, and the time when those are over.
     earlier: Option<(BTreeSet<LocalId>, Instant)>,
     /// The databases that cannot be registered, with one entry for each [`Revocation`].
-    revoked: Vec<(LocalId, Term)>,
+    revoked: Vec<LocalId>,
+    /// The databases that cannot be registered until a later term, because the outcome of a change is unknown.
+    in_doubt: BTreeSet<(LocalId, Term)>,
 }
 
 /// One connection of a replica that takes leases.
@@ -89,7 +91,7 @@ impl Leases {
     pub fn begin_term(&self, term: Term, global: BTreeSet<LocalId>) {
         self.is_used.fetch_or(!global.is_empty(), SeqCst);
         let mut state = self.state.lock();
-        state.revoked.retain(|(_, since)| *since >= term);
+        state.in_doubt.retain(|(_, since)| *since >= term);
         state.earlier = Some((global, Instant::now() + HONOURED_FOR));
     }
 
@@ -137,7 +139,7 @@ impl Leases {
 
     /// Resolves when no replica reads the database under a lease (6). That takes one lease's time at most.
     pub async fn revoke(self: &Arc<Self>, database: LocalId, term: Term) -> Revocation {
-        self.state.lock().revoked.push((database, term));
+        self.state.lock().revoked.push(database);
         let revocation = Revocation {
             leases: Arc::clone(self),
             entry: (database, term),
@@ -188,7 +190,8 @@ impl Leases {
         committed: impl FnOnce() -> Option<Position>,
     ) -> bool {
         let state = self.state.lock();
-        let is_revoked = state.revoked.iter().any(|(id, _)| *id == database);
+        let is_revoked = state.revoked.contains(&database)
+            || state.in_doubt.iter().any(|(id, _)| *id == database);
         let position = committed().filter(|_| !is_revoked);
         let mut lease = holder.lease.lock();
         lease.set(database, Minimum { ticket, position });
@@ -267,9 +270,11 @@ impl Revocation {
 impl Drop for Revocation {
     fn drop(&mut self) {
         let mut state = self.leases.state.lock();
-        let at = state.revoked.iter().position(|it| *it == self.entry);
-        if let Some(at) = at.filter(|_| !self.is_in_doubt.load(SeqCst)) {
+        if let Some(at) = state.revoked.iter().position(|it| *it == self.entry.0) {
             state.revoked.swap_remove(at);
+        }
+        if self.is_in_doubt.load(SeqCst) {
+            state.in_doubt.insert(self.entry);
         }
     }
 }
