@@ -1,7 +1,11 @@
 //! What the gateway knows of read leases, under which replicas answer the reads of `global` databases.
 
 use crate::bookmark::Bookmark;
+use crate::contract::OnMiss;
 use crate::id::NodeId;
+
+/// Keeps a replica from answering a plain read under its lease, which it does only with [`OnMiss::Forward`].
+pub const NOT_UNDER_LEASE: OnMiss = OnMiss::Error;
 
 /// Spares a forwarded write the wait for the replica that forwards it.
 #[allow(missing_debug_implementations)] // A closure has no `Debug`.

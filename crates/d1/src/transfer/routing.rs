@@ -5,6 +5,7 @@
 
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
+use tidemark_protocol::lease::NOT_UNDER_LEASE;
 use tidemark_protocol::{Failure, Freshness, OnMiss, ReadContract};
 use tidemark_router::forwarder::Effect;
 
@@ -15,8 +16,7 @@ pub(super) async fn route_to_leader(
     call: &DatabaseCall<'_>,
     effect: Effect,
 ) -> Result<ProbeOutcome, Failure> {
-    // With `OnMiss::Forward`, a replica could answer under its lease.
-    route_by(ReadContract::Primary, OnMiss::Error, call, effect).await
+    route_by(ReadContract::Primary, NOT_UNDER_LEASE, call, effect).await
 }
 
 /// Like [`route_to_leader`], but exports locally if the client accepts any state (`first-unconstrained` with `OnMiss::Stale`).

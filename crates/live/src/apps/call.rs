@@ -25,10 +25,11 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{self, APPS, DatabasePath};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::usage;
+use tidemark_protocol::lease::NOT_UNDER_LEASE;
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, OnMiss, ReadContract, Reads,
+    Bookmark, DatabaseId, Executed, Failure, FailureKind, Freshness, ReadContract, Reads,
     RequestId, Right, Statement, failure_texts,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
@@ -87,8 +88,7 @@ pub(crate) async fn run(
             options.read == ReadContract::Primary && options.freshness == Freshness::Any;
         let arguments = if is_post {
             (options.read, options.freshness) = (ReadContract::Primary, Freshness::Any);
-            // With `OnMiss::Forward`, a replica could answer under its lease.
-            options.on_miss = OnMiss::Error;
+            options.on_miss = NOT_UNDER_LEASE;
             read_body(body, &options).await?
         } else {
             read_url(&head, &mut options)?
