@@ -205,6 +205,7 @@ async fn catch_up(
         };
     }
     let takes_any = !has_bookmark
+        && database.is_some()
         && !is_fresh
         && !options.forwarded
         && !head.headers.contains_key(headers::READ)

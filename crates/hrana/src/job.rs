@@ -103,7 +103,9 @@ impl Routable for RoutedJob<'_> {
             };
             trace::database(database);
             let key = cache.key(&job.head.headers, database.tag());
-            let seen = job.baton.seen.filter(|_| self.trusts_bookmarks);
+            // The baton may be from a deleted database of the same name.
+            let seen =
+                (job.baton.seen).filter(|it| self.trusts_bookmarks && it.tag() == database.tag());
             let (headers, state) = (&job.head.headers, job.baton.state.clone());
             let mut stream = Stream::new(
                 gateway, job.caller, headers, database, *options, state, seen,
@@ -142,7 +144,11 @@ impl Routable for RoutedJob<'_> {
         Outgoing {
             head: Cow::Owned(head),
             body,
-            effect: Effect::MayWrite,
+            effect: if self.job.only_reads() {
+                Effect::Reads
+            } else {
+                Effect::MayWrite
+            },
             id,
         }
     }
@@ -222,6 +228,46 @@ impl Job<'_> {
             && all
                 .iter()
                 .all(|stmt| stmt.text.sql.as_deref().is_none_or(certainly_reads))
+    }
+
+    /// Whether the job certainly changes nothing at the leader, so that it fails instead of having an unknown outcome.
+    fn only_reads(&self) -> bool {
+        let stmt_reads = |stmt: &Stmt| {
+            let stored = || self.baton.state.text(stmt.text.sql_id?).ok();
+            // A text that the baton lacks can only come from a `StoreSql` of this job, which is checked below.
+            (stmt.text.sql.as_deref().or_else(stored)).is_none_or(certainly_reads)
+        };
+        let batch_reads = |batch: &Batch| {
+            let others = batch.steps.iter().filter(|step| !stmt_reads(&step.stmt));
+            let kinds =
+                others.map(|step| Some(only_statement(step.stmt.text.sql.as_deref()?).ok()?.kind));
+            // Clients wrap a batch in these three statements.
+            matches!(
+                Vec::from_iter(kinds.take(4))[..],
+                [] | [
+                    Some(Kind::Begin(_)),
+                    Some(Kind::Commit),
+                    Some(Kind::Rollback)
+                ]
+            )
+        };
+        let reads = |request: &wire::Request| match request {
+            wire::Request::Execute { stmt } => stmt_reads(stmt),
+            wire::Request::Batch { batch } => batch_reads(batch),
+            wire::Request::StoreSql { sql, .. } => certainly_reads(sql),
+            wire::Request::Sequence { .. } => false,
+            wire::Request::Close
+            | wire::Request::Describe { .. }
+            | wire::Request::CloseSql { .. }
+            | wire::Request::GetAutocommit => true,
+        };
+        self.baton.state.open.is_none()
+            && match self.work {
+                Work::Requests(requests) => requests.iter().all(reads),
+                Work::Message(request) => reads(request),
+                Work::V1(V1Request::Stmt(stmt)) => stmt_reads(stmt),
+                Work::Cursor(batch) | Work::V1(V1Request::Batch(batch)) => batch_reads(batch),
+            }
     }
 
     /// Builds the HTTP request for the leader.

@@ -272,9 +272,10 @@ impl Forwarder {
         if options.is_open_ended {
             headers.remove(DEADLINE);
         }
-        let written = route.database.filter(|_| effect == Effect::MayWrite);
-        let ticket = written.and_then(|database| self.node.ticket(database));
-        if let Some(ticket) = &ticket {
+        // A read's answer raises the minimum too, so that the next read at this node does not see an older state.
+        let queried = route.database.filter(|_| effect != Effect::Writes);
+        let ticket = queried.and_then(|database| self.node.ticket(database));
+        if let Some(ticket) = ticket.as_ref().filter(|_| effect == Effect::MayWrite) {
             headers.insert(header::TICKET, ticket.number.into());
         }
         if head.extensions.get::<Upgrades>().is_some() {
