@@ -43,7 +43,7 @@ impl Leader<'_> {
         if earlier.ids.binary_search(&request).is_err() {
             return self.check_ids_complete(earlier);
         }
-        let text = "an earlier try of this request wrote to a database of this name, which was deleted afterwards. \
+        let text = "an earlier try of this request may have written to a database of this name, which was deleted afterwards. \
                     The request did not run again, and its first answer is no longer known. An undeleted database has \
                     what the first try committed; to write anew, use a new request id";
         Err(Failure::bad_request(text))

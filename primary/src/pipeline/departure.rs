@@ -25,6 +25,8 @@ use crate::sabotage;
 
 /// A deletion waits this long for the writes that have begun. A long statement must not hold it up.
 const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
+/// After that, it waits this long for the rollback of an open transaction.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a deletion checks whether the writes in flight have ended.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
@@ -217,7 +219,13 @@ impl DatabaseHandle {
                 }
             }
         };
-        timeout(LAST_WRITES_TIMEOUT, ended).await.unwrap_or(false)
+        let mut ended = std::pin::pin!(ended);
+        if let Ok(has_ended) = timeout(LAST_WRITES_TIMEOUT, &mut ended).await {
+            return has_ended;
+        }
+        // An open transaction would be recorded as a write that may have committed.
+        self.post(|writer| writer.write_lock().revoke());
+        timeout(ROLLBACK_TIMEOUT, ended).await.unwrap_or(false)
     }
 
     /// Ends the read transactions of a database that has moved away, and wakes the reads that wait for a newer state.

@@ -389,7 +389,7 @@ impl WriteLock<'_> {
         Some(self.how_it_ended(name))
     }
 
-    /// Rolls back the holder's transaction, because its base state is gone or the node stops.
+    /// Rolls back the holder's transaction, because its base state is gone, its database is deleted or the node stops.
     pub(crate) fn revoke(&mut self) {
         if matches!(self.writer.lock.holder, Holder::Transaction(_)) {
             self.end(Some(EndReason::Lost));
