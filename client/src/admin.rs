@@ -385,7 +385,23 @@ impl Client {
 
     /// Lists the deleted databases that this client may undelete, the last deletion first.
     pub async fn list_deleted_databases(&self) -> Result<Vec<DatabaseInfo>, Error> {
-        let databases = self.list("&deleted=true", DEADLINE_MAX).await?;
+        self.list_deleted("").await
+    }
+
+    /// Like [`Self::list_deleted_databases`], but lists only those that had this name.
+    pub async fn list_deleted_databases_named(
+        &self,
+        name: &str,
+    ) -> Result<Vec<DatabaseInfo>, Error> {
+        let filter = format!("&name={}", path_segment(name)?);
+        let mut databases = self.list_deleted(&filter).await?;
+        databases.retain(|it| it.name == name);
+        Ok(databases)
+    }
+
+    async fn list_deleted(&self, filter: &str) -> Result<Vec<DatabaseInfo>, Error> {
+        let filter = format!("&deleted=true{filter}");
+        let databases = self.list(&filter, DEADLINE_MAX).await?;
         // An earlier version ignores the parameter, and lists the databases that exist.
         if databases.iter().any(|it| it.deleted_at.is_none()) {
             let text = "the leader runs an earlier version, which cannot list deleted databases: upgrade it";

@@ -224,6 +224,10 @@ impl Names for Replica {
             .map_or(Reads::Fresh, Option::unwrap_or_default)
     }
 
+    fn has_catalogue(&self) -> bool {
+        self.state.catalogue().is_some()
+    }
+
     fn ticket(&self, name_or_id: &str) -> Option<Ticket> {
         let global =
             |it: &CatalogueEntry| (it.attributes.reads == Some(Reads::Global)).then_some(it.id);

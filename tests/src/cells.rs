@@ -29,7 +29,7 @@ pub struct Cells {
     pub program: PathBuf,
     flags: Vec<String>,
     /// The relays through which far replicas reach the voters.
-    replica_relays: Vec<Relay>,
+    pub replica_relays: Vec<Relay>,
     // Declared last, so that the directory is removed after the processes are killed.
     directory: TempDir,
 }

@@ -226,6 +226,7 @@ impl Databases {
             );
         }
         self.warn_without_backup(&made.name, made.cell).await;
+        self.warn_of_old_copies(&made).await;
         let place = display::place(&made).map(|place| format!(" in {place}"));
         let place = place.unwrap_or_default();
         self.print(
@@ -298,6 +299,7 @@ impl Databases {
             note!("warning: {warning}");
         }
         self.warn_without_backup(&made.name, made.cell).await;
+        self.warn_of_old_copies(&made).await;
         self.print(
             &made,
             format!("undeleted {}; its UUID is now {}", made.name, made.uuid),
@@ -317,6 +319,7 @@ impl Databases {
         };
         let made = with_spinner("branching", branch).await?;
         self.warn_without_backup(name, made.cell).await;
+        self.warn_of_old_copies(&made).await;
         self.print(
             &made,
             format!("created {name} ({}) from {}", made.uuid, source.name),

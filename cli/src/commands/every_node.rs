@@ -72,6 +72,12 @@ impl EveryNode {
         known.context("list the replicas that are not connected")
     }
 
+    /// Whether the token lacks the right to list the replicas that are not connected.
+    pub(crate) async fn lacks_right(&self) -> bool {
+        let known = self.entry.known_replicas().await;
+        matches!(known, Err(NodeError::Rejected(rejection)) if rejection.status() == 403)
+    }
+
     /// Returns the known replicas that are now disconnected, and warnings about why that list may be incomplete. `with_old_releases`
     /// adds a warning for cells created before 0.3.0, when replicas were not yet recorded.
     pub(crate) async fn offline_replicas(

@@ -139,6 +139,11 @@ pub trait Names: Send + Sync {
         Reads::Session
     }
 
+    /// Whether this node learns of every database of its own cell. A replica with only copies on demand does not.
+    fn has_catalogue(&self) -> bool {
+        true
+    }
+
     /// Returns the ticket to send with forwarded SQL, if this replica reads the database under a lease.
     fn ticket(&self, name_or_id: &str) -> Option<Ticket> {
         let _ = name_or_id;

@@ -54,6 +54,15 @@ async fn read(node: &Node) -> [Reply; 2] {
     [d1, hrana].map(|reply| reply.expect("the node answers"))
 }
 
+/// Runs a statement on the Hrana stream of an earlier reply, or on a new one.
+async fn execute(node: &Node, earlier: Option<&Reply>, sql: &str) -> Reply {
+    let (api, baton) = (node.api(), earlier.map(|it| &it.json["baton"]));
+    let body =
+        json!({ "baton": baton, "requests": [{ "type": "execute", "stmt": { "sql": sql } }] });
+    let reply = api.send(Method::POST, "/db/shop/v3/pipeline", &[], body.to_string());
+    reply.await.expect("the node answers")
+}
+
 /// Asserts that both protocols read `value`. Returns for each whether a replica answered.
 async fn sees(node: &Node, value: &str) -> [bool; 2] {
     let [d1, hrana] = read(node).await;
@@ -172,6 +181,9 @@ async fn replicas_of_every_kind_miss_no_write_across_a_move() {
     all_see("at home").await;
     cells.move_to("shop", 1).await;
     let leader = &cells.voters[1][0];
+    let words = ["db", "edit", "shop", "--reads", "global"];
+    let confirmed = leader.command(cells.directory(), &words).await;
+    assert!(confirmed.status.success(), "{confirmed:?}");
     for (node, value) in [(leader, "moved"), (leader, "again"), (child, "forwarded")] {
         write(node, value).await;
         all_see(value).await;
@@ -201,4 +213,78 @@ async fn each_change_of_the_setting_holds_when_the_command_ends() {
     let [d1, _] = read(replica).await;
     assert_eq!(d1.rows()[0]["v"], "session");
     assert!(!is_local(&d1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_name_a_replica_that_has_missed_a_deletion_or_a_creation() {
+    let cells = start(&["ENAM"], "session").await;
+    let (leader, replica) = (&cells.voters[0][0], &cells.replicas[0]);
+    let cut_off = id(replica).await;
+    // Returns whether a command succeeds, and whether it names the replica.
+    let run = async |line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        let ran = leader.command(cells.directory(), &words).await;
+        let is_named = String::from_utf8_lossy(&ran.stderr).contains(&cut_off);
+        (ran.status.success(), is_named)
+    };
+    let has_copy = async || sees(replica, "first").await[1].then_some(());
+    wait::soon("the replica reads its copy", has_copy).await;
+    cells.replica_relays[0].cut_both();
+    call(leader, Method::DELETE, "shop", "").await;
+    assert_eq!(run("db create shop --reads global").await, (true, true));
+    assert_eq!(run("db create other --reads global").await, (true, false));
+    assert_eq!(
+        run("db edit shop --reads global --wait 0s").await,
+        (false, true)
+    );
+    // The replica has not heard of this database, and will learn of its first value before the second.
+    assert_eq!(
+        run("db edit other --reads fresh --wait 0s").await,
+        (false, true)
+    );
+    cells.replica_relays[0].heal_both();
+    assert_eq!(run("db edit shop --reads global").await, (true, false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_is_forwarded_into_a_cut_fails_and_is_not_unknown() {
+    let cells = start(&["ENAM"], "fresh").await;
+    let replica = &cells.replicas[0];
+    sees(replica, "first").await;
+    cells.replica_relays[0].cut_both();
+    let (api, body) = (replica.api(), hrana_read(SELECT).to_string());
+    let headers = [("tidemark-deadline", "1s")];
+    let reply = api.send(Method::POST, "/db/shop/v3/pipeline", &headers, body);
+    let reply = reply.await.expect("the node answers");
+    assert_ne!(reply.status, 200, "{reply:?}");
+    assert!(!reply.text.contains("OUTCOME_UNKNOWN"), "{reply:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_that_outlives_its_database_gets_bookmarks_of_the_new_one() {
+    let cells = start(&["ENAM"], "fresh").await;
+    let leader = &cells.voters[0][0];
+    let api = leader.api();
+    write(leader, "ahead of the new database").await;
+    let old = execute(leader, None, SELECT).await;
+    call(leader, Method::DELETE, "shop", "").await;
+    create(leader, "fresh", "new").await;
+    let expected = api.query("shop", SELECT).ok().await.bookmark();
+    assert_eq!(
+        execute(leader, Some(&old), SELECT).await.bookmark(),
+        expected
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_that_outlives_its_database_is_reported_as_rolled_back() {
+    let cells = start(&["ENAM"], "global").await;
+    let leader = &cells.voters[0][0];
+    let begun = execute(leader, None, "BEGIN IMMEDIATE").await;
+    let written = execute(leader, Some(&begun), "DELETE FROM t").await;
+    call(leader, Method::DELETE, "shop", "").await;
+    create(leader, "global", "new").await;
+    let ended = execute(leader, Some(&written), "COMMIT").await;
+    assert!(ended.text.contains("STREAM_EXPIRED"), "{ended:?}");
+    sees(leader, "new").await;
 }

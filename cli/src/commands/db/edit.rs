@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use indicatif::HumanBytes;
 use tidemark_client::{DatabaseAccess, DatabaseInfo, Reads};
@@ -78,8 +79,9 @@ impl Databases {
         (edited.file_size, edited.num_tables) = (found.file_size, found.num_tables);
         self.print(&edited, lines.join("\n"))?;
         if let Some(reads) = args.reads {
-            let confirmed = self.confirm_reads(&found.uuid, reads, args.wait);
-            with_spinner("waiting for all nodes", confirmed).await?;
+            let confirmed = self.confirm_reads(&edited, reads, args.wait);
+            let confirmed = with_spinner("waiting for all nodes", confirmed).await;
+            confirmed.context("the change is stored, but may not apply everywhere (to ask again, repeat the command)")?;
         }
         Ok(())
     }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use axum::extract::{Query, Request};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::metrics::Route;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Reads, Region, Right};
+use tidemark_protocol::{DatabaseId, Failure, Reads, Region, Right};
 
 use super::map::put_neighbours_first;
 use crate::api::Shared;
@@ -27,7 +28,7 @@ struct Status {
     cell_id: Option<CellId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<String>,
-    /// The setting that this node applies to the database in `reads_of`. It is `null` if the node does not know that database.
+    /// The setting that this node applies to the database in `reads_of`. See [`applied_reads`].
     #[serde(skip_serializing_if = "Option::is_none")]
     reads: Option<Option<Reads>>,
 }
@@ -35,6 +36,10 @@ struct Status {
 #[derive(Deserialize)]
 struct StatusQuery {
     reads_of: DatabaseId,
+    /// The name of that database. A node that lags may have a deleted database under it.
+    name: Option<String>,
+    /// The cell of that database, if there are several.
+    cell: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -49,10 +54,8 @@ pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
     let work = async {
         let options = RequestOptions::read(&head.headers)?;
         let mut reads = None;
-        if let Ok(Query(StatusQuery { reads_of })) = Query::<StatusQuery>::try_from_uri(&head.uri) {
-            caller.check(reads_of, Right::Administer)?;
-            let known = gateway.names.resolve(&reads_of.to_string());
-            reads = Some(known.map(|it| gateway.names.reads(it)));
+        if let Ok(Query(query)) = Query::<StatusQuery>::try_from_uri(&head.uri) {
+            reads = Some(applied_reads(&gateway, caller, &query)?);
         }
         let status = async {
             Ok(match reads {
@@ -70,6 +73,25 @@ pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
         Ok(envelope::success(&status, None))
     };
     gateway.answer(caller, &head, work).await
+}
+
+/// Returns the setting `reads` that this node applies to a database, or `None` if it forwards all reads of it.
+fn applied_reads(
+    gateway: &Shared,
+    caller: &Caller<'_>,
+    query: &StatusQuery,
+) -> Result<Option<Reads>, Failure> {
+    let names = &gateway.names;
+    let by_uuid = names.resolve(&query.reads_of.to_string());
+    let by_name = query.name.as_ref().and_then(|name| names.resolve(name));
+    let known = by_name.or(by_uuid);
+    caller.check(known.unwrap_or(query.reads_of), Right::Administer)?;
+    let is_own = (gateway.directory.cells()).is_none_or(|cells| query.cell == Some(cells.own.0));
+    if by_uuid.is_none() && is_own && names.has_catalogue() {
+        // This node lags. It will go through the database's earlier values, which may include `session`.
+        return Ok(Some(Reads::Session));
+    }
+    Ok(known.map(|it| names.reads(it)))
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.
