@@ -65,7 +65,7 @@ struct Args {
     #[arg(long, default_value_t = 0, requires = "once")]
     forgetful: u32,
     /// Instead of all other faults: leaders are killed or hang, and a replica's client must soon write again
-    #[arg(long, requires = "once")]
+    #[arg(long, requires = "once", conflicts_with = "reads")]
     failovers: bool,
     /// Instead of all other faults and clients: the links of one voter break, and the nodes must serve meanwhile
     #[arg(long, value_name = "FAULT", requires = "once", requires = "victim")]
