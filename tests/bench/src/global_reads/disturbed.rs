@@ -31,7 +31,7 @@ pub(super) async fn run(cells: &mut Cells, times: usize) -> anyhow::Result<()> {
     bulk::write_file(cells.directory())?;
     let mut table = Table::begin(
         "beside | write under `session`, ms: p50 | p99 | longest | under `global`, p50 | p99 | longest | \
-         read at a replica, p50 | p99 | longest",
+         read at a replica, p50 | p99 | longest | longest extra delay",
     );
     for (name, event) in [
         ("nothing", Event::Nothing),
@@ -46,6 +46,7 @@ pub(super) async fn run(cells: &mut Cells, times: usize) -> anyhow::Result<()> {
 
 async fn measure(cells: &mut Cells, event: Event, times: usize) -> anyhow::Result<String> {
     let mut all: [Vec<Duration>; 3] = Default::default();
+    let mut extra = Duration::ZERO;
     for _ in 0..times {
         wait_for_leases(cells).await;
         let leader = cells.leader(0).await;
@@ -66,13 +67,15 @@ async fn measure(cells: &mut Cells, event: Event, times: usize) -> anyhow::Resul
             join_all(holders.iter().map(|it| repeat(it, GLOBAL, READ, &is_over)))
         );
         happened?;
+        let [without, with] =
+            [&session, &global].map(|it| it.iter().copied().max().unwrap_or_default());
+        extra = extra.max(with.saturating_sub(without));
         for (all, more) in all.iter_mut().zip([session, global, reads.concat()]) {
             all.extend(more);
         }
     }
-    Ok(all
-        .map(|mut it| percentiles(&mut it, &[50, 99, 100]))
-        .join(" | "))
+    let columns = all.map(|mut it| percentiles(&mut it, &[50, 99, 100]));
+    Ok(format!("{} | {}", columns.join(" | "), extra.as_millis()))
 }
 
 /// Repeats a statement until the event is over. Returns the time from each first try to its success.
