@@ -58,7 +58,7 @@ async fn replica_that_is_held_back_misses_a_write_unless_reads_are_fresh() {
     let ran = command(primary, "db edit shop --reads fresh --wait 0s").await;
     assert!(!ran.status.success(), "{ran:?}");
     let error = String::from_utf8_lossy(&ran.stderr);
-    assert!(error.contains("in WEUR: it lags"), "{error}");
+    assert!(error.contains("in WEUR: it is cut off, lags"), "{error}");
     proxy.hold_streams(false);
     run(primary, "db edit shop --reads fresh").await;
 
