@@ -208,9 +208,12 @@ fn pack(
     }
     let begin = to.stream_position()?;
     let mut index = BlockIndex::plan(pages);
-    let index_bytes = index.encode().len();
-    to.write_all(&vec![0; HEADER_BYTES + index_bytes])?;
-    let packed = CrcWriter::new(BufWriter::with_capacity(BUFFER_BYTES, &mut *to));
+    let planned = index.encode();
+    let index_bytes = planned.len();
+    let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, &mut *to);
+    buffered.write_all(&[0; HEADER_BYTES])?;
+    buffered.write_all(&planned)?;
+    let packed = CrcWriter::new(buffered);
     let mut packer = zstd::stream::write::Encoder::new(packed, LEVEL)?;
     packer.write_all(&front)?;
     let count = u32::try_from(pages.len()).expect("bounded by PAGES_MAX");
@@ -245,8 +248,11 @@ fn pack(
         count: u32::try_from(points.len()).expect("bounded by TRANSACTIONS_MAX"),
         has_all_parts: false,
     };
-    to.seek(SeekFrom::Start(begin + HEADER_BYTES as u64))?;
-    to.write_all(&index)?;
+    // Only a large block has frames, whose offsets were not known in advance.
+    if index != planned {
+        to.seek(SeekFrom::Start(begin + HEADER_BYTES as u64))?;
+        to.write_all(&index)?;
+    }
     to.seek(SeekFrom::Start(begin))?;
     to.write_all(&header.encode())?;
     Ok(HEADER_BYTES as u64 + u64::from(header.packed))

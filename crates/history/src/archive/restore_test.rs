@@ -42,6 +42,8 @@ const RETRY_MS: u64 = 3600 * 1000;
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// The shortest pause between two tests.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Updating the metrics visits every history. Each multiple of this many histories adds a test between two updates.
+const HISTORIES_PER_UPDATE: usize = 1000;
 /// One job on a thread reads this many frames or blocks.
 const STEPS_PER_JOB: usize = 8;
 /// To limit its load, a test sleeps this many times as long as it has just worked.
@@ -159,7 +161,8 @@ impl Archive {
                 .collect();
             due.retain(|(due_ms, _)| *due_ms <= now_ms);
             due.sort_unstable_by_key(|(due_ms, database)| (*due_ms, database.to_bytes()));
-            for (_, database) in due {
+            let update_every = 1 + schedules.len() / HISTORIES_PER_UPDATE;
+            for (left, (_, database)) in (0..due.len()).rev().zip(due) {
                 let passed = self.restore_test(databases, database).await;
                 let now_ms = self.now_ms();
                 if let Some(schedule) = schedules.get_mut(&database) {
@@ -176,7 +179,9 @@ impl Archive {
                         },
                     };
                 }
-                self.update_metrics(&schedules);
+                if passed == Some(false) || left.is_multiple_of(update_every) {
+                    self.update_metrics(&schedules);
+                }
                 sleep(PAUSE).await;
             }
             sleep(CHECK_EVERY).await;

@@ -155,14 +155,15 @@ impl Writer {
             return;
         }
         let now_ms = self.clock.unix_ms();
-        let written =
-            disk_space::check(&self.root, 0).and_then(|()| append(tail, now_ms, self.segment_age));
+        let written = disk_space::check(&self.root, 0)
+            .and_then(|()| append(tail, now_ms, self.segment_age, &self.unsynced));
         match written {
             Ok(bytes) => {
                 self.shared.written.inc_by(bytes);
                 self.shared.grown.lock().insert(database);
                 self.unsynced.insert(tail.end.path().to_owned());
-                tail.waiting.clear();
+                // Free the buffer, because the database may not be written again for long.
+                tail.waiting = Vec::new();
                 self.waiting_bytes -= tail.memory.amount();
                 tail.memory.clear();
             }
@@ -378,12 +379,24 @@ fn sync(path: &DiskPath) -> io::Result<()> {
 }
 
 /// Writes the buffered transactions of a database. Returns their size on disk.
-fn append(tail: &mut Tail, now_ms: u64, segment_age: Duration) -> Result<u64, ArchiveError> {
+fn append(
+    tail: &mut Tail,
+    now_ms: u64,
+    segment_age: Duration,
+    unsynced: &HashSet<DiskPath>,
+) -> Result<u64, ArchiveError> {
     let is_old = Duration::from_millis(now_ms.saturating_sub(tail.end.began_ms())) > segment_age;
-    if tail.end.bytes() >= SEGMENT_BYTES_MAX || is_old {
+    // Rotating an empty segment would only write the same file again.
+    let is_empty = tail.end.last() == tail.end.start().base;
+    if tail.end.bytes() >= SEGMENT_BYTES_MAX || (is_old && !is_empty) {
         // Sync before rotating: after a power loss, only the last segment is checked for torn writes.
         let path = tail.end.path();
-        sync(path).map_err(|error| failed("sync", path, error))?;
+        let synced = match unsynced.contains(path) {
+            true => sync(path),
+            // The segment must still exist, or the next one would continue a history that is lost.
+            false => path.open().map(drop),
+        };
+        synced.map_err(|error| failed("sync", path, error))?;
         tail.end = tail.end.clone().rotate()?;
     }
     let before = tail.end.bytes();
