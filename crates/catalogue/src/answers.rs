@@ -83,7 +83,7 @@ pub struct LastWrites {
 }
 
 /// The last writes to the deleted databases of a name.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EarlierWrites {
     /// In ascending order.
     pub ids: Vec<RequestId>,
@@ -282,6 +282,12 @@ pub async fn last_deletion_ms(tables: &dyn Tables, name: &str) -> Result<Option<
 /// Reads the last writes to the deleted databases that had this name.
 pub async fn earlier_writes(tables: &dyn Tables, name: &str) -> Result<EarlierWrites, Failure> {
     let condition = "name = ? AND writes IS NOT NULL";
+    // Few names have such rows, so try a cheaper query first. It fails if the table does not exist yet, which `select` handles.
+    let any = format!("SELECT 1 FROM answers WHERE {condition} LIMIT 1");
+    let found = tables.read(LocalId::CATALOGUE, statement(&any, [text(name)]));
+    if found.await.is_ok_and(|rows| rows.is_empty()) {
+        return Ok(EarlierWrites::default());
+    }
     let rows = select(
         tables,
         LocalId::CATALOGUE,

@@ -157,9 +157,7 @@ impl CatalogueView {
         }
         // Take this list before the read: a database installed later could be missing from the catalogue and look deleted.
         let installed = self.databases.take_installed();
-        let known = self.get();
-        let known = known.and_then(|known| Some(((*read_at)?, known.changes()?)));
-        let (position, reading) = match read_catalogue(&handle, known) {
+        let (position, update) = match self.update(&handle, *read_at) {
             Ok(Some(read)) => read,
             unread => {
                 self.databases.requeue_installed(installed);
@@ -171,7 +169,7 @@ impl CatalogueView {
             gone,
             listed,
             edited,
-        } = self.adopt(reading);
+        } = update;
         *read_at = Some(position);
         if let Some(cells) = new.cells() {
             self.tracker.check.require();
@@ -220,6 +218,30 @@ impl CatalogueView {
         manifest_marked
             .map_err(PrimaryError::catalogue)?
             .map_err(PrimaryError::Manifest)
+    }
+
+    /// Reads and publishes what has changed since `read_at`. Returns `None` before the catalogue's first write.
+    fn update(
+        &self,
+        handle: &DatabaseHandle,
+        read_at: Option<Position>,
+    ) -> Result<Option<(Position, CatalogueUpdate)>, PrimaryError> {
+        // Several tasks refresh after the same commit. Only the first has anything to read.
+        if let Some(position) = read_at
+            && handle.database().position() == read_at
+            && let Some(new) = self.get()
+        {
+            let unchanged = CatalogueUpdate {
+                new,
+                gone: Vec::new(),
+                listed: Vec::new(),
+                edited: Vec::new(),
+            };
+            return Ok(Some((position, unchanged)));
+        }
+        let changes = self.get().and_then(|known| known.changes());
+        let read = read_catalogue(handle, read_at.zip(changes))?;
+        Ok(read.map(|(position, reading)| (position, self.adopt(reading))))
     }
 
     /// Publishes a newer state of the catalogue.
