@@ -67,7 +67,7 @@ impl UsageCounter {
         let counted = counts.entry(database).or_insert_with(|| DatabaseUsage {
             uuid: database,
             name: name(),
-            regions: Vec::new(),
+            regions: Vec::with_capacity(1),
         });
         add(counted, entry.unwrap_or(&self.region), usage);
     }

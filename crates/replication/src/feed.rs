@@ -92,6 +92,16 @@ impl Tail {
             newest,
         }
     }
+
+    /// Removes the oldest transaction. The queue shrinks with its content, so that an idle database keeps no buffer.
+    fn pop_oldest(&mut self) -> Option<Transaction> {
+        let oldest = self.transactions.pop_front();
+        let left = self.transactions.len();
+        if left * 4 < self.transactions.capacity() {
+            self.transactions.shrink_to(left * 2);
+        }
+        oldest
+    }
 }
 
 impl Feed {
@@ -324,13 +334,13 @@ impl FeedBuffer {
             return;
         };
         let tail = self.databases.get_mut(&database);
-        let transactions = &mut tail.expect("`order` lists only tails").transactions;
+        let tail = tail.expect("`order` lists only tails");
         let Some(held) = self.held.get_mut(&database) else {
             self.bytes
-                .shrink(transactions.pop_front().map_or(0, |it| it.encoded().len()));
+                .shrink(tail.pop_oldest().map_or(0, |it| it.encoded().len()));
             return;
         };
-        let bytes = transactions[held.spared].encoded().len();
+        let bytes = tail.transactions[held.spared].encoded().len();
         self.bytes.shrink(bytes);
         held.spared += 1;
         held.bytes += bytes;
@@ -347,7 +357,7 @@ impl FeedBuffer {
             return false;
         };
         let tail = self.databases.get_mut(&database);
-        let oldest = tail.and_then(|tail| tail.transactions.pop_front());
+        let oldest = tail.and_then(Tail::pop_oldest);
         held.spared -= 1;
         held.bytes -= oldest.expect("it is in its tail").encoded().len();
         true
@@ -461,6 +471,19 @@ pub(crate) mod tests {
         assert!(!has(quiet, 0));
         feed.forget(busy);
         assert_eq!(feed.bytes(), 0);
+    }
+
+    #[test]
+    fn database_whose_transactions_were_evicted_keeps_no_buffer() {
+        let [idle, busy] = [1, 2].map(|byte| LocalId::from_bytes([byte; 16]));
+        let feed = Feed::new(Pool::new(transaction(idle, 0, 1).encoded().len() * 100));
+        for database in [idle, busy] {
+            for base in 0..100 {
+                feed.push(transaction(database, base, 1));
+            }
+        }
+        let recent = feed.recent.lock();
+        assert_eq!(recent.databases[&idle].transactions.capacity(), 0);
     }
 
     #[test]
