@@ -136,7 +136,7 @@ impl ConsensusConfig {
             api_channel_size: Some(API_QUEUE),
             // The state machine may spend minutes installing a snapshot, and the core must not wait for it.
             state_machine_channel_size: Some(API_QUEUE),
-            // Never delay to fill a batch: entries accumulate anyway while the disk flushes.
+            // `crate::proposal::rounds` fills the batches, without making the core wait.
             api_batch_linger_ms: Some(0),
             // `Consensus::snapshot` decides when to persist and what to purge.
             snapshot_policy: openraft::SnapshotPolicy::Never,

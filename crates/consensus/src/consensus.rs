@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -24,6 +25,7 @@ use crate::failure::Failure;
 use crate::lease::Lease;
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
+use crate::proposal::rounds::Rounds;
 use crate::resignation::Resignations;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
@@ -80,9 +82,9 @@ pub(crate) struct Inner {
     pub(crate) own_command: OwnCommand,
     /// The payload kinds that each member is known to support.
     pub(crate) supported_kinds: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
-    /// Keeps a large command's chunks contiguous in the log: they are submitted under the write lock, and single entries under the
-    /// read lock. The value is the number of the last chunked command.
-    pub(crate) submit_lock: parking_lot::RwLock<u64>,
+    /// The number of the last chunked command.
+    pub(crate) last_number: AtomicU64,
+    pub(crate) rounds: Arc<Rounds>,
     pub(crate) failure: Failure,
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// See [`crate::ConsensusConfig::election_max`].

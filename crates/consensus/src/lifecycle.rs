@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
@@ -9,6 +10,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{Raft, RaftState};
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
+use tidemark_host::eager::eager;
 use tidemark_protocol::{NodeId, Term};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
@@ -24,6 +26,7 @@ use crate::lease::{Lease, publish_lease};
 use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
+use crate::proposal::rounds::{Rounds, Submitter};
 use crate::resignation::{Resignations, watch_majority};
 use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::network::Network;
@@ -94,6 +97,7 @@ impl Consensus {
         );
         let purge_mark = PurgeMark::default();
         let sent_bytes = Counter::default();
+        let rounds = Arc::new(Rounds::default());
         let network = Network {
             lease: Arc::clone(&read_lease),
             transport: Arc::clone(&transport),
@@ -163,7 +167,8 @@ impl Consensus {
                 interleaving: Mutex::default(),
                 own_command,
                 supported_kinds: parking_lot::Mutex::default(),
-                submit_lock: parking_lot::RwLock::default(),
+                last_number: AtomicU64::new(0),
+                rounds: Arc::clone(&rounds),
                 failure,
                 leadership,
                 lease: config.election_max,
@@ -192,6 +197,11 @@ impl Consensus {
         let stopping = inner.stopping.clone();
         failure.spawn(tasks, "upgrade the log", async move {
             stopping.run_until_cancelled(enabling).await;
+        });
+        let submitting = Submitter(rounds).run(Arc::downgrade(&consensus.inner.0));
+        let stopping = inner.stopping.clone();
+        failure.spawn(tasks, "submit proposals", async move {
+            stopping.run_until_cancelled(eager(submitting)).await;
         });
         let watching = watch_majority(Arc::downgrade(&consensus.inner.0));
         let stopping = inner.stopping.clone();

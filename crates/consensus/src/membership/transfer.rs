@@ -128,7 +128,7 @@ impl Consensus {
         let equal = self.wait_while_leading(term, |metrics| {
             let last = metrics.last_log_index.unwrap_or(0);
             let applied = metrics.last_applied.map_or(0, |log_id| log_id.index);
-            matched_by(metrics, to) == last && applied == last
+            matched_by(metrics, to) == last && applied == last && self.inner.rounds.is_idle()
         });
         let late = MembershipError::NoQuorum { waited: within };
         let equal = timeout(within, equal).await.unwrap_or(Err(late))?;

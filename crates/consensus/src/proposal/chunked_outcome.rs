@@ -40,12 +40,6 @@ pub(crate) fn chunk_promises<F: FnOnce(Proposed)>(
 }
 
 impl<F: FnOnce(Proposed)> ChunkPromise<F> {
-    /// Whether the proposal has its outcome.
-    pub(crate) fn is_settled(&self) -> bool {
-        let shared = self.shared.as_ref().map(|shared| shared.lock());
-        shared.is_none_or(|shared| shared.promise.is_none())
-    }
-
     pub(crate) fn resolve(mut self, outcome: Proposed) {
         self.settle(outcome);
     }
@@ -153,10 +147,9 @@ mod tests {
         let promise = Promise::new(move |outcome| done.send(outcome).expect("heard"), share);
         let mut chunks = chunk_promises(promise, 3);
         let (third, second) = (chunks.pop(), chunks.pop());
-        assert!(!second.as_ref().expect("there").is_settled());
         second.expect("there").resolve(REFUSED);
         assert_eq!(told.recv(), Ok(REFUSED));
-        assert!(third.expect("there").is_settled());
+        drop(third);
         drop(chunks);
         assert_eq!(told.recv().ok(), None, "told once");
     }

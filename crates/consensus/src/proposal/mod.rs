@@ -1,20 +1,21 @@
-//! Proposes commands: each is submitted to openraft, or refused at once.
+//! Proposes commands: each joins the next round, or is refused at once.
 
 mod chunked_outcome;
 mod interleave;
 pub(crate) mod outcome;
+pub(crate) mod rounds;
 mod share;
 
-use futures_util::FutureExt;
+use std::sync::atomic::Ordering;
+
 use tidemark_protocol::Term;
-use tokio::task::unconstrained;
 
 use self::chunked_outcome::chunk_promises;
-use self::outcome::{Promise, Proposed, Refusal, outcome};
+use self::outcome::{Promise, Proposed, Refusal};
+use self::rounds::Callback;
 use crate::consensus::Inner;
 use crate::entry::Proposal;
 use crate::entry::chunk::split;
-use crate::types::{CommittedLeaderId, Completion};
 use crate::{Command, Consensus};
 
 /// The memory charged for a proposal in flight besides its body, in bytes.
@@ -53,9 +54,8 @@ impl Consensus {
         done: impl FnOnce(Proposed) + Send + 'static,
     ) {
         if let Some(promise) = self.admit(term, proposal.bytes(), done) {
-            let _shared_lock = self.inner.submit_lock.read();
-            let resolve = |outcome| promise.resolve(outcome);
-            self.inner.submit(term, proposal, resolve);
+            let resolve: Callback = Box::new(move |outcome| promise.resolve(outcome));
+            self.inner.rounds.push(term, [(proposal, resolve)]);
         }
     }
 
@@ -70,17 +70,11 @@ impl Consensus {
         let Some(promise) = self.admit(term, command.body().len(), done) else {
             return;
         };
-        let mut number = inner.submit_lock.write();
-        *number += 1;
-        let chunks = split(command, inner.entry_bytes_max, *number);
-        let chunk_promises = chunk_promises(promise, chunks.len());
-        for (chunk, promise) in chunks.into_iter().zip(chunk_promises) {
-            // After one chunk is refused the others are useless, and dropping them changes no outcome.
-            if promise.is_settled() {
-                break;
-            }
-            inner.submit(term, chunk, |outcome| promise.resolve(outcome));
-        }
+        let chunks = split(command, inner.entry_bytes_max, inner.next_number());
+        let callbacks = chunk_promises(promise, chunks.len())
+            .into_iter()
+            .map(|promise| -> Callback { Box::new(move |outcome| promise.resolve(outcome)) });
+        inner.rounds.push(term, chunks.into_iter().zip(callbacks));
     }
 
     /// Charges a proposal to the limits on proposals in flight. If it is refused, calls `done` and returns `None`.
@@ -124,23 +118,6 @@ impl Consensus {
 impl Inner {
     /// Returns the number for the next chunked command.
     pub(crate) fn next_number(&self) -> u64 {
-        let mut last = self.submit_lock.write();
-        *last += 1;
-        *last
-    }
-
-    /// Submits a proposal to the core task, which calls `done` or drops it.
-    fn submit(&self, term: Term, proposal: Proposal, done: impl FnOnce(Proposed) + Send + 'static) {
-        let write = self
-            .raft
-            .write(proposal)
-            .responder(Completion::new(move |result| done(outcome(result))))
-            .with_leader(CommittedLeaderId::new(term.0));
-        // The future is ready at once: fewer proposals are admitted than openraft's queue holds, and `unconstrained` disables Tokio's
-        // forced yields. If submitting fails anyway, `done` is dropped, which reports an unknown outcome.
-        let handed_over = unconstrained(write.into_future()).now_or_never();
-        if !matches!(handed_over, Some(Ok(()))) {
-            tracing::warn!(?handed_over, "a proposal could not be handed over");
-        }
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

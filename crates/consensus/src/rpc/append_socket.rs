@@ -33,6 +33,8 @@ use crate::{Channel, Consensus};
 
 /// Largest response. All are a few dozen bytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// The most bytes of responses in one read. tungstenite zeroes this many before each read.
+const READ_BUFFER_BYTES: usize = 1 << 10;
 /// The path of the WebSocket for appends.
 pub(crate) const APPEND_PATH: &str = "/tidemark/v1/raft/append";
 /// The header and value with which a follower advertises support for deltas.
@@ -62,6 +64,7 @@ pub(crate) async fn open(
     let stream = connector.connect(&address).await;
     let stream = stream.map_err(|e| described(&e))?;
     let limits = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(ANSWER_BYTES_MAX))
         .max_frame_size(Some(ANSWER_BYTES_MAX));
     let shaken = tokio_tungstenite::client_async_with_config(request, stream, Some(limits)).await;

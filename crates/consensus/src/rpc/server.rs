@@ -24,6 +24,8 @@ use crate::error::RpcError;
 
 /// Largest message: one entry of the log, several small ones or a manifest, with their headers.
 const MESSAGE_BYTES_MAX: usize = (64 << 20) + (8 << 20);
+/// The most bytes of appends in one read. tungstenite zeroes this many before each read.
+const READ_BUFFER_BYTES: usize = 16 << 10;
 /// The timeout for reading a voter's message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -119,6 +121,7 @@ async fn appends(
         Ok(upgrade) => {
             let consensus = server.consensus.clone();
             let accepted = upgrade
+                .read_buffer_size(READ_BUFFER_BYTES)
                 .max_message_size(MESSAGE_BYTES_MAX)
                 .max_frame_size(MESSAGE_BYTES_MAX)
                 .on_upgrade(move |socket| async move {
