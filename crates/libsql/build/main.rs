@@ -32,8 +32,14 @@ const OPTIONS: &[&str] = &[
     "_POSIX_THREAD_SAFE_FUNCTIONS",
 ];
 
-/// Only the patched library has this function, so a program that calls it cannot be linked with another libSQL.
-const MARKER: &str = "\nint tidemark_libsql_is_patched(void){ return 1; }\n";
+/// Functions that libSQL lacks. `src/lib.rs` describes them.
+const ADDITIONS: &str = "
+int tidemark_libsql_is_patched(void){ return 1; }
+u32 tidemark_page_count(sqlite3 *db){
+  Btree *pMain = db->aDb[0].pBt;
+  return pMain->inTrans==TRANS_NONE ? 0 : btreePagecount(pMain->pBt);
+}
+";
 
 fn main() -> ExitCode {
     if let Err(error) = build() {
@@ -63,7 +69,7 @@ fn build() -> Result<(), Box<dyn Error>> {
     patches.sort();
     let original = fs::read_to_string(bundled.join("src/sqlite3.c"))?;
     let patched = out.join("sqlite3.c");
-    let source = patch::apply(&original, &patches)? + MARKER;
+    let source = patch::apply(&original, &patches)? + ADDITIONS;
     let mut hasher = DefaultHasher::new();
     hasher.write(source.as_bytes());
     println!("cargo:rustc-env=LIBSQL_SOURCE_HASH={:x}", hasher.finish());

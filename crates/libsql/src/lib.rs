@@ -20,6 +20,9 @@ unsafe extern "C" {
     /// Returns 1. A program that calls this function fails to link with an unpatched libSQL.
     pub safe fn tidemark_libsql_is_patched() -> std::ffi::c_int;
 
+    /// Returns the page count of the main database as the open transaction sees it, and 0 if none is open.
+    pub fn tidemark_page_count(connection: *mut sqlite3) -> u32;
+
     /// Returns 1 if this call of a SQL function must give the result of earlier releases, because a table stores such
     /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
     pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;
