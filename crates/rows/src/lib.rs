@@ -35,6 +35,7 @@ mod record;
 mod renames;
 mod sabotage;
 mod schema;
+mod schema_rows;
 mod table_pair;
 #[doc(hidden)]
 pub mod testing;
@@ -48,3 +49,4 @@ pub use decoder::{Decoder, Options};
 pub use error::Error;
 pub use pages::{LONG_RECORD_BYTES, Pages};
 pub use schema::Layouts;
+pub use schema_rows::{SchemaRow, schema_rows};

@@ -90,7 +90,7 @@ impl Object {
     }
 }
 
-fn schema_table() -> Table {
+pub(crate) fn schema_table() -> Table {
     let columns = ["type", "name", "tbl_name", "rootpage", "sql"].map(|name| Column {
         name: name.to_owned(),
         declared_type: String::new(),

@@ -1,0 +1,50 @@
+//! Reads the rows of `sqlite_schema` as they are stored, for callers that compare schemas byte for byte.
+
+use tidemark_protocol::ValueRef;
+
+use crate::error::{Result, corrupt};
+use crate::node::Node;
+use crate::pages::{Pager, Pages};
+use crate::record::decode;
+use crate::schema::{SCHEMA_ROOT, schema_table};
+
+/// A row of `sqlite_schema`.
+#[derive(Debug)]
+pub struct SchemaRow<'a> {
+    pub name: &'a [u8],
+    pub is_virtual_table: bool,
+    /// All its values, in SQLite's record format.
+    pub record: &'a [u8],
+}
+
+/// Visits the rows of `sqlite_schema` in order. It reads all pages of that table, and no others.
+pub fn schema_rows(pages: &dyn Pages, visit: &mut dyn FnMut(&SchemaRow<'_>)) -> Result<()> {
+    let (pager, layout) = (Pager::new(pages), schema_table().layout);
+    let mut unread = vec![SCHEMA_ROOT];
+    for _ in 0..=pager.count {
+        let Some(page) = unread.pop() else {
+            return Ok(());
+        };
+        let node = Node::read(&pager, page)?;
+        unread.extend(Vec::from_iter(node.children()).into_iter().rev());
+        for index in (0..node.cell_count).filter(|_| node.has_rows()) {
+            let cell = node.cell(index)?;
+            let record = &cell.record(&pager)?.bytes;
+            let values = decode(&layout, cell.rowid, record, usize::MAX);
+            let Some(&[ValueRef::Text(kind), ValueRef::Text(name), _, root, _]) = values.as_deref()
+            else {
+                return Err(corrupt(page, "a record cannot be read"));
+            };
+            let is_stored = matches!(root, ValueRef::Integer(1..));
+            visit(&SchemaRow {
+                name,
+                is_virtual_table: !is_stored && kind != b"view" && kind != b"trigger",
+                record,
+            });
+        }
+    }
+    Err(corrupt(
+        SCHEMA_ROOT,
+        "its tree has more pages than the database",
+    ))
+}
