@@ -21,7 +21,8 @@ use crate::table::Table;
 const NAME: &str = "bank";
 const ACCOUNTS_PER_BRANCH: u64 = 100_000;
 const TELLERS_PER_BRANCH: u64 = 10;
-const SETTINGS: &[&str] = &["shared_buffers=256MB"];
+/// Without `wal_keep_size`, a checkpoint can remove the WAL that a standby still needs.
+const SETTINGS: &[&str] = &["shared_buffers=256MB", "wal_keep_size=1GB"];
 /// Each statement, and the variables that are its parameters. They are `:name` for PostgreSQL and `?` for us.
 const STATEMENTS: [(&str, &[&str]); 5] = [
     (
@@ -181,6 +182,11 @@ async fn compare(
             let (rows, bytes) = (primary.number(count)?, device_bytes()?);
             let round =
                 primary.round(Transport::Tcp, &script(args.scale), connections, duration)?;
+            let streaming = primary.number("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'")?;
+            ensure!(
+                streaming == (postgres.len() - 1) as f64,
+                "only {streaming} of PostgreSQL's standbys stream"
+            );
             postgres.iter().try_for_each(|it| it.run("CHECKPOINT"))?;
             theirs.add(
                 round,

@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Memory of the voter. Bounding it needs root.
     #[arg(long, default_value = "512")]
     mib: u64,
+    /// Databases that are migrated at a time.
+    #[arg(long, default_value = "16")]
+    concurrency: u16,
     /// Measure nothing. Migrate on two cells while leaders and the command are killed, and check every database.
     #[arg(long)]
     faults: bool,
@@ -147,8 +150,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         ("nothing", "", &[][..]),
         (
             "a migration",
-            "migrations apply tenant-* --template template",
-            &[],
+            "migrations apply tenant-* --template template --concurrency",
+            &[args.concurrency.to_string().as_str()],
         ),
         ("a query", "query tenant-*", &count),
         ("collecting usage and sizes", "usage collect", &[]),
