@@ -23,7 +23,7 @@ use tidemark_consensus::{
 };
 use tidemark_engine::genesis_position;
 use tidemark_history::Archive;
-use tidemark_host::{Threads, on_thread};
+use tidemark_host::on_thread;
 use tidemark_protocol::{LocalId, Position, Transaction};
 
 use crate::databases::{Databases, DatabasesError, Installer};
@@ -157,7 +157,7 @@ impl StateMachine {
     }
 }
 
-/// Makes a database durable in its own files, at least up to `committed`.
+/// Calls [`Databases::persist`], and checks that the files have reached `committed`.
 ///
 /// For a database that was deleted meanwhile, waits for its removal instead. Startup skips the databases of the manifest that have no
 /// files.
@@ -213,14 +213,20 @@ async fn run_throttled<F: Future>(
     }
 }
 
-/// Saves a manifest durably. Uses a SQL thread, because a slow disk would block a Tokio worker and delay Raft heartbeats.
+/// Saves a manifest durably, after the WALs that it relies on. Uses a SQL thread, because a slow disk would block a Tokio worker and delay Raft heartbeats.
 async fn save(
     file: Arc<ManifestFile>,
-    threads: Arc<dyn Threads>,
+    databases: Arc<Databases>,
     index: Option<LogIndex>,
     manifest: Bytes,
 ) -> Result<(), MachineError> {
-    let saved = on_thread(&*threads, move || file.save(index, &manifest)).await;
+    let threads = Arc::clone(&databases.context.environment.threads);
+    let save = move || {
+        databases
+            .sync_listed()
+            .and_then(|()| file.save(index, &manifest))
+    };
+    let saved = on_thread(&*threads, save).await;
     let saved = saved.unwrap_or_else(|| Err(io::Error::other("the thread panicked")));
     saved.map_err(|error| MachineError::new("write the manifest (the file `chain`)", error))
 }
@@ -247,8 +253,13 @@ impl Machine for StateMachine {
         let taken = self.installer.install(&manifest, &self.committed, source);
         taken.await.map_err(failed)?;
         fail::fail_point!("primary::before_chain");
-        let threads = Arc::clone(&self.databases.context.environment.threads);
-        save(Arc::clone(&self.file), threads, manifest.index, bytes).await?;
+        save(
+            Arc::clone(&self.file),
+            Arc::clone(&self.databases),
+            manifest.index,
+            bytes,
+        )
+        .await?;
         self.committed = manifest;
         if let Some(archive) = &self.archive {
             archive
@@ -269,7 +280,6 @@ impl Machine for StateMachine {
             .retain(|database, _| !databases.is_gone(*database));
         let committed = self.committed.clone();
         let file = Arc::clone(&self.file);
-        let threads = Arc::clone(&self.databases.context.environment.threads);
         let (handles, asleep) = self.databases.open_and_closed();
         let open = Vec::from_iter(handles.iter().map(|handle| handle.id()));
         let is_open: HashSet<_> = open.iter().collect();
@@ -305,7 +315,7 @@ impl Machine for StateMachine {
             answers.into_iter().collect::<Result<(), _>>()?;
             let manifest = Bytes::from(committed.encode());
             fail::fail_point!("primary::before_cut");
-            save(file, threads, committed.index, manifest.clone()).await?;
+            save(file, databases, committed.index, manifest.clone()).await?;
             Ok(manifest)
         })
     }

@@ -1,7 +1,7 @@
 //! A database as readers see it.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tidemark_host::DiskPath;
@@ -13,16 +13,19 @@ use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, Val
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::genesis;
 use crate::files::open_directory::OpenDirectory;
+use crate::files::positions_journal::Journal;
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
 use crate::options::Options;
 use crate::owner::Owner;
 use crate::read::branch_view::{BranchView, StatePages};
 use crate::read::read_queue::{ReadPermit, ReadQueue};
+use crate::read::reader_wal::ReaderWal;
 use crate::read::readers::{Reader, Readers};
 use crate::read::snapshot::Snapshot;
 use crate::read::time_slices::CpuQueues;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
+use crate::state::connection_pool::schema_to_share;
 use crate::state::shared::Shared;
 
 /// The two handles of an open database.
@@ -48,15 +51,22 @@ impl Database {
     /// Opens or creates the database in `directory`, and finds its position by matching the checksum of its pages. Without a match,
     /// reads fail. A large database uses its stored page hashes instead of a scan, so damage is detected only on a later read.
     pub fn open(directory: &DiskPath, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
-        directory
-            .create_dir_all()
-            .map_err(at("create", directory))?;
+        let is_new = directory.create_dir().is_ok();
+        if !is_new && !directory.is_dir() {
+            directory
+                .create_dir_all()
+                .map_err(at("create", directory))?;
+        }
         let path = directory.canonicalize().map_err(at("resolve", directory))?;
         let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
             directory: path.clone(),
         })?;
-        prepare_directory(&path)?;
-        let shared = Arc::new(Shared::new(id, path, options.clone(), claim));
+        // A start reads the internal databases before it replays the Raft log.
+        match is_new && !id.is_internal() {
+            true => create_files(&path, id)?,
+            false => prepare_directory(&path)?,
+        }
+        let shared = Arc::new(Shared::open(id, path, options.clone(), claim)?);
         let owner = Owner::open(Arc::clone(&shared))?;
         Ok(Opened {
             database: Arc::new(Self {
@@ -144,6 +154,11 @@ impl Database {
         let shared = &self.shared;
         let position = shared.read_position().filter(|_| !shared.is_damaged());
         let position = position.ok_or_else(|| shared.damaged_error())?;
+        if self.readers.last_use.get().is_none()
+            && let Some(read) = self.read_on_shared(permit, statements, control, sink)
+        {
+            return read.map_err(|error| read_error(error, shared, control));
+        }
         let readers_max = shared.options.readers_max;
         let mut reader = self
             .readers
@@ -163,6 +178,37 @@ impl Database {
                 Err(read_error(error, shared, control))
             }
         }
+    }
+
+    /// Reads on a shared connection. Returns `None` if the request needs a private one.
+    fn read_on_shared<S: ResultSink>(
+        &self,
+        permit: Option<&ReadPermit>,
+        statements: &[Statement],
+        control: &Control,
+        sink: &mut S,
+    ) -> Option<Result<Position, RunError>> {
+        let shared = &self.shared;
+        let (snapshot, schema) = schema_to_share(shared, &self.readers.last_use, statements, sink)?;
+        let (pool, position) = (schema.pool()?, snapshot.position());
+        let wal = Arc::new(Mutex::new(ReaderWal::pinned(Arc::clone(shared), snapshot)));
+        let sql = pool.take(shared, wal.clone(), Access::Read).ok()?;
+        let mut reader = Reader { sql, wal };
+        let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
+        let ran = ended.map_err(RunError::Storage).and(ran);
+        let starts_over = reader.sql.connection().has_refused_as_shared();
+        if !matches!(ran, Err(RunError::Storage(_))) {
+            pool.give_back(reader.sql, Access::Read);
+        }
+        if starts_over || ran.is_err() {
+            sink.reset();
+        }
+        (!starts_over).then_some(ran.map(|()| position))
+    }
+
+    /// Closes the private read connections that are not in use.
+    pub fn close_idle_readers(&self) {
+        self.readers.close_idle();
     }
 
     /// Takes a snapshot of the applied state, for reading its raw pages.
@@ -191,7 +237,23 @@ impl Database {
     }
 }
 
-/// Puts the directory into a state in which SQLite may open the file.
+/// Gives a new directory the files of an empty database. Their names become durable when the WAL is first synced.
+///
+/// A power loss before that may remove `main.db` or empty the journal. The next open makes either anew, and the Raft log still has all
+/// transactions. Only a torn `main.db` would look like damage, so its content is synced before it gets its name.
+fn create_files(directory: &DiskPath, id: LocalId) -> Result<(), EngineError> {
+    let (new, main) = (directory.join(MAIN_NEW), files::main_path(directory));
+    let write = || {
+        let file = new.create()?;
+        file.write_all_at(&genesis::PAGE, 0)?;
+        file.sync_data()?;
+        new.rename(&main)
+    };
+    write().map_err(at("create", &main))?;
+    Journal::create_unsynced(directory, id)
+}
+
+/// Removes what a crash has left in the directory, and gives it a database file if it has none.
 fn prepare_directory(directory: &DiskPath) -> Result<(), OpenError> {
     for left_over in [MAIN_NEW.to_owned(), format!("{POSITIONS}.new")] {
         files::remove(&directory.join(left_over))?;
@@ -205,23 +267,6 @@ fn prepare_directory(directory: &DiskPath) -> Result<(), OpenError> {
         if let Some(parent) = directory.parent() {
             files::sync_directory(&parent)?;
         }
-    }
-    check_header(&main)
-}
-
-/// Refuses a file with another page size or format, which SQLite would adopt.
-fn check_header(main: &DiskPath) -> Result<(), OpenError> {
-    use std::io::Read;
-
-    let mut header = [0; 20];
-    let mut file = main.open().map_err(at("open", main))?;
-    let read = file.read_exact(&mut header);
-    // Magic, page size, WAL versions.
-    if read.is_err() || header != genesis::PAGE[..20] {
-        return Err(OpenError::NotADatabase {
-            path: main.to_owned(),
-            reason: format!("its header is {header:02x?}"),
-        });
     }
     Ok(())
 }

@@ -54,6 +54,19 @@ impl EngineError {
             code: code.0,
         }
     }
+
+    /// Returns the code with which SQLite fails the statement whose read of a page met this error.
+    #[cold]
+    pub(crate) fn into_read_code(self) -> Code {
+        if matches!(self, Self::Damaged { .. }) {
+            return Code(Code::DAMAGED);
+        }
+        tracing::warn!(
+            error = tidemark_protocol::with_causes(&self),
+            "a page cannot be read"
+        );
+        Code(Code::IOERR)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

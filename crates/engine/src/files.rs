@@ -5,13 +5,12 @@ pub(crate) mod genesis;
 pub(crate) mod hash;
 pub(crate) mod hash_file;
 pub(crate) mod open_directory;
+pub(crate) mod page_files;
 pub(crate) mod positions_journal;
 pub(crate) mod spill;
 pub(crate) mod sql_file;
-pub(crate) mod sqlite_files;
 pub(crate) mod stored_position;
 pub(crate) mod wal_format;
-pub(crate) mod wal_index;
 
 use std::{io, thread};
 

@@ -8,6 +8,7 @@ use tidemark_host::budget::Budget;
 use tidemark_protocol::transaction::TRANSACTION_BYTES_MAX;
 
 use crate::sql::regexp::pattern::Patterns;
+use crate::state::connection_pool::ConnectionPools;
 
 /// A database up to this size is read whole in a few milliseconds.
 pub const SMALL_BYTES_MAX: u64 = 4 << 20;
@@ -19,6 +20,8 @@ pub struct Options {
     pub budget: Arc<Budget>,
     /// The compiled regular expressions that the node's databases share.
     pub patterns: Patterns,
+    /// The connections that the node's databases share.
+    pub connections: ConnectionPools,
     /// The maximum size of each connection's page cache, in KiB. It is allocated as it fills.
     pub cache_kib: u32,
     /// The most reader connections. They open on demand, and further reads wait. With three or more, long reads always leave one for
@@ -41,6 +44,7 @@ impl Default for Options {
         Self {
             budget: Arc::default(),
             patterns: Patterns::default(),
+            connections: ConnectionPools::default(),
             cache_kib: 4096,
             readers_max: 8,
             statements_cached: 64,
@@ -54,7 +58,7 @@ impl Default for Options {
 }
 
 /// Limits that SQLite enforces on statements (`sqlite3_limit`). Each is clamped to its compile-time maximum.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Limits {
     /// Bytes of a string, a blob or a row.
     pub length: u32,

@@ -1,4 +1,4 @@
-//! The *owner* is the only connection that writes a database's files.
+//! The *owner* alone writes a database's files.
 //!
 //! On the leader:
 //!
@@ -18,7 +18,7 @@
 //! [`Owner::replay`] repairs it by replaying the Raft log from [`Owner::durable`].
 //!
 //! A checkpoint syncs the WAL, so that a torn copy can be redone, then copies the pages and syncs the database file. Only then does
-//! it rewrite the journal and advance [`Owner::durable`]. When the WAL restarts, SQLite first syncs its new header. For a large
+//! it rewrite the journal and advance [`Owner::durable`]. When the WAL restarts, its new header is synced first. For a large
 //! checkpoint, a [`Copier`](crate::Copier) does most of the work in the background while the owner keeps writing.
 //!
 //! # Failures
@@ -29,7 +29,6 @@
 
 mod admission;
 mod apply;
-mod backfill;
 mod batch;
 mod checkpoint;
 mod connection;
@@ -40,7 +39,7 @@ mod open;
 pub(crate) mod overlay;
 mod restore;
 mod script;
-mod sync;
+pub(crate) mod sync;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -59,34 +58,38 @@ use tidemark_protocol::{
 };
 
 pub use self::admission::{Admission, Growth};
-use self::backfill::BackfillState;
 pub use self::checkpoint::{CheckpointMode, CheckpointReport};
 use self::connection::OwnerConnection;
 use self::interactive::Interactive;
-use self::open::{HashOutcome, find_hashes, identify};
+use self::open::{find_hashes, identify};
 use self::script::{Input, Script};
 use crate::error::{EngineError, ExecuteError, OpenError};
-use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
+use crate::ffi::Code;
 use crate::files::hash::{Change, LOCK_PAGE, TipHashes};
 use crate::files::hash_file::HashFile;
 use crate::files::positions_journal::Journal;
 use crate::files::sql_file::SqlFile;
+use crate::files::wal_format::WalKey;
 use crate::files::{self, at};
 use crate::owner::overlay::Overlay;
 use crate::read::time_slices::CpuQueues;
 use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, RunOutcome, Texts};
+use crate::state::dirty_pages::DirtyPages;
 use crate::state::known_hashes::Version;
 use crate::state::shared::Shared;
 
 /// Obsolete hashes of the uncommitted state are pruned only once it has more than this many entries.
 const TIP_SWEEP_MIN: usize = 4096;
 /// The estimated memory of a small open database, including the node's bookkeeping but not the connections.
-const OPEN_BYTES: usize = 16 << 10;
-/// The estimated memory per WAL frame: its entries in the WAL index, the snapshot list and the old page hashes.
-const FRAME_BYTES: usize = 100;
+const OPEN_BYTES: usize = 7 << 10;
+/// The estimated memory per WAL frame: its entries in the WAL index and the old page hashes.
+const FRAME_BYTES: usize = 64;
 /// The most that one open database is charged to the memory budget, so that a few large ones do not evict all others.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
+
+/// The pages that SQLite has committed into the overlay, and the page count after them. `None` if it wrote nothing.
+type Sealed = Option<(TransactionBuilder, u32)>;
 
 /// The only writer of a database. It is `Send` but not `Sync`.
 #[derive(Debug)]
@@ -113,7 +116,8 @@ pub struct Owner {
     admission: Option<Arc<dyn Admission>>,
     /// Shares the CPU with other databases. `None` for internal databases: any client may wait for them, so they never pause.
     turns: Option<CpuQueues>,
-    backfill: BackfillState,
+    /// A background checkpoint is running.
+    has_copier: bool,
     /// Whether the directory has the damage marker file. If so, the database never gets a position.
     has_damage_mark: bool,
     poison: Option<String>,
@@ -127,55 +131,15 @@ impl Owner {
     /// Opens the files, finds the hash of every page, and identifies the position.
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, OpenError> {
         let options = &shared.options;
-        let main = files::main_path(&shared.path);
         let is_internal = shared.id.is_internal();
         let turns = CpuQueues::new(options.budget.sql_turns.clone());
         let turns = (!is_internal).then_some(turns);
         let memory = options.budget.transaction_bytes.clone();
         let memory = Reservation::empty(memory, Holder::of(shared.id));
-        let wal = Overlay::new(shared.path.clone(), TRANSACTION_BYTES_MAX, memory);
+        let wal = Overlay::new(Arc::clone(&shared), TRANSACTION_BYTES_MAX, memory);
         let wal = Arc::new(Mutex::new(wal));
-        let failed = |doing, message: String, code: Code| match code.primary() {
-            Code::NOTADB | Code::CORRUPT => OpenError::NotADatabase {
-                path: main.clone(),
-                reason: message,
-            },
-            _ => EngineError::Sqlite {
-                doing,
-                message,
-                code: code.0,
-            }
-            .into(),
-        };
-        let connection = shared
-            .connect(wal.clone(), options.checkpoint_wait)
-            .map_err(|code| failed("open", code.name().to_owned(), code))?;
-        // The first transaction opens the WAL and recovers it. This statement needs no schema.
-        let read = connection.run_internal(c"PRAGMA user_version");
-        let hashed = {
-            let mut wal = wal.lock().expect("nobody else has this lock yet");
-            // After an interrupted Raft log replay, page 1 may claim more pages than exist, and SQLite reports corruption. Tolerate
-            // that if the WAL has frames: the database opens without a position, and the next replay repairs it.
-            let has_frames = wal.inner().is_ok_and(|inner| inner.key().frames() > 0);
-            if let Err(code) = read
-                && !(has_frames && code.primary() == Code::CORRUPT)
-            {
-                return Err(failed("read", connection.message(), code));
-            }
-            let hashed = find_hashes(&shared, &mut wal);
-            hashed.map_err(|code| failed("hash pages", code.name().to_owned(), code))?
-        };
-        let (hashes, key, stored) = match hashed {
-            HashOutcome::All(hashes, key, stored) => (hashes, key, stored),
-            HashOutcome::Absent { pages, present } => {
-                return Err(OpenError::NotADatabase {
-                    path: main,
-                    reason: format!(
-                        "it should have {pages} pages, but with its log it has {present} at most"
-                    ),
-                });
-            }
-        };
+        let key = shared.wal().end.key;
+        let (hashes, stored) = find_hashes(&shared, key)?;
         let (journal, identified) = identify(&shared, &hashes)?;
         let has_damage_mark = files::is_marked_damaged(&shared.path);
         let applied_position = identified.filter(|_| !has_damage_mark);
@@ -189,12 +153,9 @@ impl Owner {
                 file
             }
         };
-        let (tip, pages) = (TipHashes::of(&hashes), hashes.page_count());
+        let tip = TipHashes::of(&hashes);
         shared.known.begin(hashes);
-        wal.lock()
-            .expect("nobody else has this lock yet")
-            .verify_with(Arc::clone(&shared.known));
-        shared.record(key, applied_position, pages);
+        shared.publish(applied_position, &[], None, DirtyPages::default());
         let pool = options.budget.open_database_bytes.clone();
         let mut owner = Self {
             sql: OwnerConnection::default(),
@@ -211,7 +172,7 @@ impl Owner {
             dirty_budget: None,
             admission: None,
             turns,
-            backfill: BackfillState::after(key),
+            has_copier: false,
             has_damage_mark,
             poison: None,
             interactive: None,
@@ -219,8 +180,6 @@ impl Owner {
             _not_sync: PhantomData,
         };
         owner.update_memory();
-        owner.use_connection(connection);
-        owner.disconnect_if_low_memory();
         Ok(owner)
     }
 
@@ -311,10 +270,13 @@ impl Owner {
         }
         self.roll_back_open()?;
         let base = self.prepare_write()?;
-        let ran = self.run_transaction(input, (base.seq, rights), control, sink);
-        let sealed = self
-            .end_transaction(ran, control)
-            .inspect_err(|_| sink.reset())?;
+        let sealed = self.run_on_shared(input, (base.seq, rights), control, sink);
+        let sealed = sealed.unwrap_or_else(|| {
+            self.connect()?;
+            let ran = self.run_transaction(input, (base.seq, rights), control, sink);
+            self.end_transaction(ran, control)
+        });
+        let sealed = sealed.inspect_err(|_| sink.reset())?;
         let Some((pages, pages_after)) = sealed else {
             return Ok(None);
         };
@@ -327,7 +289,6 @@ impl Owner {
     /// Checks that a transaction may begin, gives it the size limit of a request, and returns its base position.
     fn prepare_write(&mut self) -> Result<Position, ExecuteError> {
         self.check_poison()?;
-        self.connect()?;
         self.check_intact()?;
         let base = self.tip().ok_or(ExecuteError::Damaged {
             database: self.shared.id,
@@ -365,7 +326,7 @@ impl Owner {
         &mut self,
         ran: Result<(), RunError>,
         control: &Control,
-    ) -> Result<Option<(TransactionBuilder, u32)>, ExecuteError> {
+    ) -> Result<Sealed, ExecuteError> {
         // Check for damage even after a success: some SQLite modules ignore a failed page read.
         let ran = self
             .shared
@@ -623,23 +584,7 @@ impl Owner {
     /// Reads an applied page, without pending transactions, even while the database is unidentified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         self.check_poison()?;
-        self.connect()?;
-        let within = self.is_interactive();
-        let mut wal = self.lock()?;
-        let read = if within {
-            // The open transaction has the newest snapshot, because nothing was applied since it began.
-            wal.read_page(page, into)
-        } else {
-            wal.inner().and_then(InnerWal::begin_read).and_then(|_| {
-                let read = wal.read_page(page, into);
-                wal.inner()?.end_read();
-                read
-            })
-        };
-        read.map_err(|code| {
-            let damage = self.shared.known.error();
-            damage.unwrap_or_else(|| EngineError::of_code("read a page", code))
-        })
+        self.lock()?.read_page(page, into)
     }
 
     /// Returns why the owner refuses everything, once a write or sync has failed.

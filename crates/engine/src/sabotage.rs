@@ -5,7 +5,9 @@
 use fail::fail_point;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use crate::ffi::{Code, InnerWal};
+use crate::error::EngineError;
+use crate::files::page_files::PageFiles;
+use crate::files::wal_format::WalEnd;
 
 /// Whether to inject a fault that drops the last transaction of each applied batch.
 pub(crate) fn loses_transaction() -> bool {
@@ -21,15 +23,28 @@ pub(crate) fn keeps_old_pages() -> bool {
 
 /// Injects a fault: commits the pages with their old content, so that readers see stale data at the new position.
 pub(crate) fn write_old_pages(
-    inner: &mut InnerWal,
+    files: &PageFiles,
+    end: WalEnd,
     pages: &[(PageNo, &[u8; PAGE_SIZE])],
     pages_after: u32,
-) -> Result<(), Code> {
+) -> Result<WalEnd, EngineError> {
     let mut images = vec![[0; PAGE_SIZE]; pages.len()];
     for ((page, _), image) in pages.iter().zip(&mut images) {
-        inner.read_page(*page, image)?;
+        files.read_newest(*page, image)?;
     }
     let numbers = pages.iter().map(|(page, _)| *page);
     let same: Vec<_> = numbers.zip(&images).collect();
-    inner.write_commit(&same, pages_after)
+    files.append(end, &same, pages_after)
+}
+
+/// Whether to inject a fault that lets a shared connection keep the pages of the database that used it before.
+pub(crate) fn keeps_cached_pages() -> bool {
+    fail_point!("sabotage::pool_pages", |_| true);
+    false
+}
+
+/// Whether to inject a fault that tells schemas apart only by their version.
+pub(crate) fn ignores_schema_rows() -> bool {
+    fail_point!("sabotage::pool_schema", |_| true);
+    false
 }

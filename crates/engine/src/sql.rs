@@ -151,6 +151,8 @@ pub(crate) struct Sql {
     skips_foreign_keys: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
+    /// A statement has changed the schema since [`Sql::take_schema_change`].
+    has_changed_schema: bool,
     cache_kib: u32,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
@@ -171,8 +173,7 @@ pub(crate) struct RunOutcome {
     pub(crate) is_dry_run: bool,
 }
 
-/// The statistics of a request's final write statement, held back until the commit supplies the new page count. Running
-/// `PRAGMA page_count` instead would cost as much as the statement, because a PRAGMA is recompiled on each run.
+/// The statistics of a request's final write statement, held back until the commit supplies the new page count.
 #[derive(Debug)]
 pub(crate) struct PendingStatistics {
     /// Incomplete: the fields that depend on the page count are set after the commit.
@@ -209,6 +210,7 @@ impl Sql {
             has_new_savepoint: false,
             skips_foreign_keys: false,
             ran_volatile: false,
+            has_changed_schema: false,
             cache_kib,
             loaded_schema_bytes: None,
             cached_for_schema: None,
@@ -220,6 +222,10 @@ impl Sql {
 
     pub(crate) fn connection(&self) -> &Connection {
         &self.connection
+    }
+
+    pub(crate) fn connection_mut(&mut self) -> &mut Connection {
+        &mut self.connection
     }
 
     /// Makes changes of the schema store old results of SQL functions while `flag` is set.
@@ -250,6 +256,10 @@ impl Sql {
     /// Whether a savepoint was set, released or rolled back to since the last call.
     pub(crate) fn take_savepoint_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_new_savepoint)
+    }
+
+    pub(crate) fn take_schema_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed_schema)
     }
 
     pub(crate) fn take_volatile(&mut self) -> bool {

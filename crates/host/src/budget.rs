@@ -98,7 +98,7 @@ pools! {
     /// The page caches that connections keep between transactions. If the pool is full, a connection empties its cache.
     page_cache_bytes: Pool = memory / 8,
     /// The memory of open databases, without their connections. Beyond this, the least recently used ones close.
-    open_database_bytes: Pool = memory / 8,
+    open_database_bytes: Pool = (memory.saturating_sub(256 * MIB) / 2).clamp(memory / 8, memory / 4),
     /// The memory of SQLite connections kept open between transactions. If the pool is full, a connection closes.
     sql_connection_bytes: Pool = (memory.saturating_sub(384 * MIB) / 8 * 3).max(memory / 16),
     /// The parsed schemas of all connections. Beyond this, connections close. One schema stops growing at this size.

@@ -1,9 +1,11 @@
 //! The databases of a node. Each is opened on demand, and has a [`DatabaseHandle`] while it is open.
 //!
 //! - [`sleep`] closes idle databases, and [`removal`] removes the files of deleted ones.
+//! - [`durability`] makes their files durable, so that the Raft log can be purged.
 //! - [`install`] fetches copies from a peer, and [`replacement`] puts them in place.
 //! - [`repair`] finds damaged copies and has them replaced. [`scrub`] checks pages in the background.
 
+mod durability;
 mod error;
 mod install;
 mod removal;
@@ -22,12 +24,12 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, EngineError, ImageReceiver, Listeners, Options, genesis_position, is_marked_damaged,
-    is_open, mark_damaged, opens_quickly,
+    Database, ImageReceiver, Listeners, Options, genesis_position, is_marked_damaged, is_open,
+    mark_damaged, opens_quickly,
 };
 use tidemark_history::Archive;
 use tidemark_host::budget::{Holder, Reservation};
-use tidemark_host::{DiskPath, on_thread, poll_until};
+use tidemark_host::{DiskFile, DiskPath, on_thread, poll_until};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::export_permit;
 use tokio::sync::Mutex;
@@ -57,7 +59,7 @@ enum DatabaseState {
 
 #[derive(Clone, Debug)]
 struct Asleep {
-    /// The position that is durable in the files. Later commits are in the Raft log, whose replay opens the database.
+    /// The position that is durable in the files, or will be before the next manifest is saved. Later commits are in the Raft log, whose replay opens the database.
     durable: Position,
     /// Whether this process had the files open before. If so, the Raft log replay at startup can no longer repair them.
     was_open: bool,
@@ -72,6 +74,8 @@ type DatabaseStates = HashMap<LocalId, DatabaseState, foldhash::fast::FixedState
 #[derive(Debug)]
 pub(crate) struct Databases {
     root: DiskPath,
+    /// Stays open, so that the kernel reports every failed write to it.
+    root_handle: DiskFile,
     options: Options,
     pub(crate) listeners: Arc<Listeners>,
     pub(crate) context: Arc<PipelineContext>,
@@ -92,6 +96,8 @@ pub(crate) struct Databases {
     removing: parking_lot::Mutex<HashSet<LocalId>>,
     /// Striped locks, held while a database is opened, closed or removed, so the same files are never open twice.
     open_lock: [Mutex<()>; OPEN_LOCKS],
+    /// Whether a sync of the listed WALs has failed. It is locked during each such sync.
+    has_sync_failed: parking_lot::Mutex<bool>,
     /// The node is stopping and opens no more databases.
     closed: AtomicBool,
 }
@@ -106,6 +112,7 @@ impl Databases {
         root.create_dir_all().map_err(io_error("create", &root))?;
         let gone = removal::finish_removals(&root)?;
         Ok(Arc::new(Self {
+            root_handle: root.open().map_err(io_error("open", &root))?,
             root,
             options,
             listeners: Arc::default(),
@@ -119,6 +126,7 @@ impl Databases {
             installed: parking_lot::Mutex::default(),
             removing: parking_lot::Mutex::default(),
             open_lock: std::array::from_fn(|_| Mutex::default()),
+            has_sync_failed: parking_lot::Mutex::default(),
             closed: AtomicBool::new(false),
         }))
     }
@@ -337,6 +345,9 @@ impl Databases {
     /// their first opening, because replaying the Raft log may fix them.
     fn check_reached(&self, handle: &DatabaseHandle, committed: Position, was_open: bool) {
         let found = handle.database().position();
+        if found == Some(committed) {
+            handle.opened_as_expected.get_or_init(|| committed);
+        }
         if found.is_some_and(|found| found.reached(&committed)) {
             return;
         }
@@ -392,17 +403,6 @@ impl Databases {
         let handle = opened.await??;
         handle.note_use(self.budget().scans());
         Ok(handle)
-    }
-
-    /// Makes a database durable in its own files. Returns that position, or `None` if the database is not here.
-    pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
-        // Do not hold the handle across the await: that would keep the files from closing.
-        let persisted = match self.slots.read().get(&database) {
-            Some(DatabaseState::Open(handle)) => handle.persist(),
-            Some(DatabaseState::Asleep(asleep)) => return Ok(Some(asleep.durable)),
-            None => return Ok(None),
-        };
-        persisted.await.map(Some)
     }
 
     fn asleep(&self, database: LocalId) -> Option<Asleep> {

@@ -2,7 +2,7 @@
 //!
 //! One task scans all databases every [`SCAN_EVERY`], or sooner while memory is short.
 //!
-//! A database is closed only if its handle is unused, its writer is idle, and all its commits are durable in its files. This is
+//! A database is closed only if its handle is unused, its writer is idle, and all its commits are in [its files](super::durability). This is
 //! checked under the write lock of the map of databases, so no request can arrive meanwhile.
 //!
 //! Closing discards the uncommitted writes of disconnected clients. If Raft commits such a write later, the database reopens and
@@ -136,7 +136,7 @@ impl Databases {
         if handle.is_damaged() || handle.database().position().is_none() {
             return Ok(false);
         }
-        let durable = handle.persist().await?;
+        let durable = handle.persist_with(self.short_wal(database)).await?;
         // The writer may need a moment to become idle after `persist`. If it has more work, the next scan tries again.
         for _ in 0..IDLE_CHECKS {
             if handle.is_at_rest() {
@@ -156,7 +156,7 @@ impl Databases {
         Ok(true)
     }
 
-    /// Takes the handle out of the map if it is unused and all its commits are durable.
+    /// Takes the handle out of the map if it is unused and its files have all its commits.
     fn take_if_unused(
         &self,
         handle: Arc<DatabaseHandle>,

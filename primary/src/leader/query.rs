@@ -17,6 +17,7 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::Search;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::Answer;
+use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{
     Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Reads, Right,
     Rules, Seq,
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 use super::{Leader, or_timed_out};
 use crate::catalogue::is_pending;
 use crate::failures::{read_failure, shut_down, within};
-use crate::pipeline::{DatabaseHandle, WriteResult};
+use crate::pipeline::{DatabaseHandle, WriteResult, is_write};
 
 /// Timeout for checking a bookmark from before a recovery against another cell's history.
 const OTHER_CELL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -235,6 +236,14 @@ impl Leader<'_> {
         request: &mut Execute,
         deadline: Deadline,
     ) -> Result<Option<WriteResult>, Failure> {
+        // A database that is seldom used would have to open a connection only to learn this.
+        if request.statements.first().is_some_and(is_write)
+            && request.call.rights.has(Right::Write)
+            && request.shape.rows != RowShape::Descriptions
+        {
+            handle.note_write(&request.statements);
+            return Ok(None);
+        }
         let readers = self.context.readers(&self.context.served_by);
         let read = readers.run(handle.database(), request, deadline.expires.into_std());
         let failure = match read.await.ok_or_else(shut_down)? {

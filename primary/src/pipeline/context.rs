@@ -1,13 +1,14 @@
 //! The state that all writers of a node share.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
 use tidemark_consensus::Consensus;
 use tidemark_host::{Environment, on_thread};
 use tidemark_protocol::render::{AnswerBounds, ServedBy};
-use tidemark_protocol::{Failure, Term};
+use tidemark_protocol::{Failure, LocalId, Term};
 use tidemark_replication::Feed;
 use tidemark_replication::read::Readers;
 use tokio::runtime::Handle;
@@ -32,6 +33,8 @@ pub(crate) struct PipelineContext {
     pub(crate) catalogue_changed: Notify,
     /// The reason why the process must exit and recover from its files, once there is one.
     pub(crate) fatal: watch::Sender<Option<String>>,
+    /// The databases whose WALs must be synced before the next manifest is saved.
+    pub(crate) unsynced: Mutex<BTreeSet<LocalId>>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) environment: Environment,
     pub(crate) served_by: ServedBy,
@@ -60,6 +63,7 @@ impl PipelineContext {
             catalogue: RwLock::default(),
             catalogue_changed: Notify::new(),
             fatal: watch::Sender::new(None),
+            unsynced: Mutex::default(),
             feed: Arc::new(Feed::new(environment.budget.feed_bytes.clone())),
             environment,
             served_by: ServedBy {

@@ -19,6 +19,7 @@ use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
+use tidemark_protocol::sql::tokens;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Call, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind,
     LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq, Statement, Term, Transaction,
@@ -103,6 +104,14 @@ pub(crate) struct CommittedWrite {
 /// The position after the last committed transaction queued for a database's writer. It can outlive the handle.
 pub(crate) type CommittedPosition = Arc<Mutex<Option<Position>>>;
 
+/// How a database with a short WAL becomes durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ShortWal {
+    Checkpoint,
+    /// Its files are only written. They are synced before the next manifest is saved.
+    SyncLater,
+}
+
 /// An open database.
 #[derive(Debug)]
 pub(crate) struct DatabaseHandle {
@@ -112,6 +121,8 @@ pub(crate) struct DatabaseHandle {
     database: Arc<Database>,
     /// The position that was durable in the files when they were opened.
     durable: Position,
+    /// The position at which the files were opened, if the manifest has it or this process closed them there.
+    pub(crate) opened_as_expected: OnceLock<Position>,
     strand: Strand<Writer>,
     /// Committed transactions that wait for the writer. It takes all of them at once.
     inbox: Mutex<Vec<CommittedWrite>>,
@@ -171,6 +182,7 @@ impl DatabaseHandle {
                 uuid: OnceLock::new(),
                 database,
                 durable,
+                opened_as_expected: OnceLock::new(),
                 undecided: writer.undecided.clone(),
                 strand: Strand::with_on_idle(writer, threads, writes_max, Writer::pause),
                 inbox: Mutex::default(),
@@ -592,8 +604,15 @@ impl DatabaseHandle {
     pub(crate) fn persist(
         &self,
     ) -> impl Future<Output = Result<Position, EngineError>> + Send + use<> {
+        self.persist_with(ShortWal::Checkpoint)
+    }
+
+    pub(crate) fn persist_with(
+        &self,
+        short_wal: ShortWal,
+    ) -> impl Future<Output = Result<Position, EngineError>> + Send + use<> {
         let (done, result) = oneshot::channel();
-        self.post(move |writer| writer.persist(done));
+        self.post(move |writer| writer.persist(done, short_wal));
         let stopped = self.stopped();
         async move { result.await.unwrap_or(Err(stopped)) }
     }
@@ -693,9 +712,12 @@ impl DatabaseHandle {
                 .any(|statement| known.contains(&known.hasher().hash_one(&statement.sql)))
     }
 
-    /// Caches that a statement writes. Requests with several statements are ignored.
+    /// Caches that a request writes. Of several statements, it remembers the first whose verb says so.
     pub(crate) fn note_write(&self, statements: &[Statement]) {
-        let [statement] = statements else { return };
+        let writing = statements
+            .iter()
+            .find(|it| statements.len() == 1 || is_write(it));
+        let Some(statement) = writing else { return };
         let mut known = self.writes_known.lock();
         if known.len() >= WRITES_KNOWN_MAX {
             known.clear();
@@ -730,6 +752,16 @@ impl DatabaseHandle {
     pub(crate) fn while_open(self: Arc<Self>, mut output: DumpOutput) -> DumpOutput {
         Box::new(move |piece| !self.is_closing() && output(piece))
     }
+}
+
+/// Whether the first word of a text shows that it writes.
+pub(crate) fn is_write(statement: &Statement) -> bool {
+    const VERBS: [&str; 7] = [
+        "INSERT", "UPDATE", "DELETE", "REPLACE", "CREATE", "ALTER", "DROP",
+    ];
+    tokens(&statement.sql)
+        .next()
+        .is_some_and(|word| word.is_any(&VERBS))
 }
 
 /// Wraps a job that is not a write: proposes the pending batch of writes first, and resumes waiting writes afterwards.

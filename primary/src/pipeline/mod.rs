@@ -42,6 +42,6 @@ mod writer;
 pub(crate) use self::context::PipelineContext;
 pub(crate) use self::departure::WriterHold;
 pub(crate) use self::disk_space::{DatabaseAdmission, DiskAccounting, room_of};
-pub(crate) use self::handle::{DatabaseHandle, WriteResult};
+pub(crate) use self::handle::{DatabaseHandle, ShortWal, WriteResult, is_write};
 pub(crate) use self::highest_proposed::HighestProposed;
 pub(crate) use self::interactive::{StepOutcome, StepRunner};

@@ -456,7 +456,10 @@ impl Writer {
     /// Runs whenever the writer yields its SQL thread.
     pub(crate) fn pause(&mut self) {
         self.propose_batch();
-        self.owner.disconnect_if_low_memory();
+        self.owner.release_idle_memory();
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to_fit();
+        }
     }
 
     /// Proposes what was executed, and returns whether no proposal is in flight.

@@ -114,3 +114,35 @@ async fn more_databases_than_handles_connections_and_memory_allow_keep_their_wri
     }
     primary.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_databases_keep_their_short_wals_through_sleep_and_a_purge() {
+    let folder = TempDir::new().unwrap();
+    let primary = start(folder.path()).await;
+    let term = serving_after(&primary, Term(0)).await;
+    let mut written = Vec::new();
+    for number in 0..110 {
+        let handle = database_in(&primary, &format!("d{number}"), None).await;
+        written.push((handle.id(), write(&handle, TABLE, term).await.unwrap()));
+    }
+    let (first, databases) = (written[0].0, &primary.databases);
+    let closed = async {
+        while databases.peek(first).is_some() {
+            databases.put_to_sleep(first).await.unwrap();
+        }
+    };
+    tokio::time::timeout(DEADLINE, closed).await.unwrap();
+    assert!(primary.context.unsynced.lock().contains(&first));
+    primary.consensus.snapshot(DEADLINE).await.unwrap();
+    assert!(primary.context.unsynced.lock().is_empty());
+    primary.stop().await;
+
+    let primary = start(folder.path()).await;
+    for (id, position) in written {
+        let wal = primary.databases.directory(id).join("main.db-wal");
+        assert!(wal.size().unwrap() > 0);
+        let handle = primary.databases.handle(id).await.unwrap();
+        assert_eq!(handle.database().position(), Some(position));
+    }
+    primary.stop().await;
+}

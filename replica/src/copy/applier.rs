@@ -214,7 +214,7 @@ impl Applier {
     /// Runs when the inbox has no more work.
     pub(crate) fn pause(&mut self) {
         if let Some((owner, _)) = &mut self.files {
-            owner.disconnect_if_low_memory();
+            owner.release_idle_memory();
         }
     }
 

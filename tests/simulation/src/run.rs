@@ -101,7 +101,9 @@ static HOOK: OnceLock<()> = OnceLock::new();
 /// Runs the cluster of `seed`. Call it only once per process: global state, such as hash map seeds, is not reset.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     watch_panics();
-    for point in &options.broken {
+    // Half of the runs sync short WALs together, as a node with many databases does.
+    let many = (seed % 4 >= 2).then(|| "assume::many_databases".to_owned());
+    for point in options.broken.iter().chain(&many) {
         let set = fail::cfg(point, "return");
         set.unwrap_or_else(|error| panic!("{point}: {error}"));
     }

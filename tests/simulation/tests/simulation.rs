@@ -178,6 +178,14 @@ fn a_checkpoint_that_is_not_synced_is_found() {
     );
 }
 
+#[test]
+fn short_wals_that_are_not_synced_are_found() {
+    check_found_by_power_loss(
+        "sabotage::listed_sync",
+        &[" after 1.", "is not intact", "lost"],
+    );
+}
+
 /// Messages that show that two cells have served the same database.
 const TWO_OWNERS: &[&str] = &[
     "lost",

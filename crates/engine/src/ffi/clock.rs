@@ -42,3 +42,11 @@ unsafe extern "C" fn now(vfs: *mut c::sqlite3_vfs, time: *mut c::sqlite3_int64) 
         .get()
         .map_or(c::SQLITE_ERROR, |own| unsafe { own(vfs, time) })
 }
+
+/// Sleeps without reading a clock, which stands still in a simulation.
+pub(crate) fn sleep_a_millisecond() {
+    if super::connection::initialize().is_ok() {
+        // SAFETY: SQLite is initialised, and the call takes no pointer.
+        unsafe { c::sqlite3_sleep(1) };
+    }
+}

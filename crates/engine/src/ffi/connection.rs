@@ -6,6 +6,7 @@ mod memory;
 mod memory_limit;
 mod page_cache;
 mod schema_memory;
+mod sharing;
 mod stored_results;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -14,19 +15,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidemark_host::DiskPath;
 use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_libsql as c;
 
-use super::inner_wal::InnerWal;
 use super::result_code::Code;
 use super::statement::Prepared;
 use super::vfs::Vfs;
-use super::virtual_wal::{VirtualWal, manager};
+use super::virtual_wal::{AnyWal, WalSlot};
 use super::{function_call, math};
-use crate::files::sqlite_files::SqliteFiles;
 use crate::options::Limits;
 use crate::read::read_queue::Cancellation;
 use crate::read::time_slices::TimeSlicer;
@@ -41,20 +41,13 @@ pub(crate) use self::memory_limit::{
     FunctionMemory, NoMemory, refusal, refuse, take_memory_growth,
 };
 
+const OPEN_FLAGS: c_int =
+    c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
 /// The deadline is checked once in this many steps of the virtual machine.
 const PROGRESS_STEPS: u32 = 400;
 /// Steps between deadline checks while other work waits for the statement. A point read takes fewer steps.
 const PROGRESS_STEPS_URGENT: u32 = 50;
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Setup<'a> {
-    /// The files of a node's database. Without them, SQLite's default VFS opens the path, and shares it with other processes.
-    pub(crate) files: Option<&'a Arc<SqliteFiles>>,
-    pub(crate) limits: &'a Limits,
-    /// How long to wait for a lock.
-    pub(crate) busy_timeout: Duration,
-}
 
 /// The reason why the progress handler interrupted a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,9 +59,9 @@ pub(crate) enum StopReason {
 }
 
 /// A callback that is called periodically while statements run.
-#[derive(derive_more::Debug)]
+#[derive(Clone, derive_more::Debug)]
 #[debug("ProgressHook")]
-struct ProgressHook(Box<dyn Fn() + Send>);
+pub(crate) struct ProgressHook(pub(crate) Arc<dyn Fn() + Send + Sync>);
 
 /// The state for a connection's callbacks. Its statements share it, so that it outlives them.
 #[derive(Debug, Default)]
@@ -96,26 +89,12 @@ pub(super) struct Context {
     /// Virtual machine steps between two calls of the progress handler.
     check_every: Cell<u32>,
     stopped: Cell<Option<StopReason>>,
-    hook: OnceCell<ProgressHook>,
+    hook: RefCell<Option<ProgressHook>>,
+    sharing: sharing::Sharing,
+    wal: WalSlot,
     reporter: OnceCell<load::Reporter>,
     /// The connection's VFS. It is kept here because SQLite closes the files only when the last statement is finalised.
     vfs: RefCell<Option<Vfs>>,
-}
-
-/// The number of WAL frames after a checkpoint, and how many are in the database file. -1 means unknown.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct CheckpointCounts {
-    pub(crate) frames: i32,
-    pub(crate) backfilled: i32,
-}
-
-#[derive(Debug)]
-struct ReadOnlyWal(Option<InnerWal>);
-
-impl VirtualWal for ReadOnlyWal {
-    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
-        &mut self.0
-    }
 }
 
 /// A connection. Used by one thread at a time.
@@ -145,23 +124,46 @@ struct Charge {
 unsafe impl Send for Connection {}
 
 impl Connection {
-    /// Opens the file at `path` over `wal`. Does not read it yet.
-    pub(crate) fn open<W: VirtualWal>(
+    /// Opens a connection whose pages come from `wal`. Its temporary files lie beside `directory`.
+    pub(crate) fn open(directory: &DiskPath, wal: AnyWal, limits: &Limits) -> Result<Self, Code> {
+        Self::open_with(limits, |context, raw| {
+            context.vfs.replace(Some(Vfs::new(directory)?));
+            context.wal.set(Some(wal));
+            let (name, wal) = (c"main.db".as_ptr(), context.wal.manager());
+            // SAFETY: the context has the VFS and the WAL, and outlives the connection.
+            Ok(context
+                .with_vfs(|vfs| unsafe { c::libsql_open_v3(name, raw, OPEN_FLAGS, vfs, wal) }))
+        })
+    }
+
+    /// Opens an ordinary SQLite file outside a node, which other processes may use too. `busy_timeout` limits the wait for a lock.
+    pub(crate) fn open_plain(
         path: &Path,
-        wal: Arc<Mutex<W>>,
-        setup: &Setup<'_>,
+        limits: &Limits,
+        busy_timeout: Duration,
     ) -> Result<Self, Code> {
         let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Code(Code::CANTOPEN))?;
-        let vfs = setup.files.map(Vfs::new).transpose()?;
-        let flags = c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
-        let mut raw = ptr::null_mut();
+        let connection = Self::open_with(limits, |_, raw| {
+            // SAFETY: the path outlives the call.
+            Ok(unsafe { c::sqlite3_open_v2(path.as_ptr(), raw, OPEN_FLAGS, ptr::null()) })
+        })?;
+        let busy_ms = c_int::try_from(busy_timeout.as_millis()).unwrap_or(c_int::MAX);
+        // SAFETY: the connection is open.
+        Code::check(unsafe { c::sqlite3_busy_timeout(connection.raw, busy_ms) })?;
+        Ok(connection)
+    }
+
+    pub(crate) fn open_in_memory(limits: &Limits) -> Result<Self, Code> {
+        Self::open_plain(Path::new(":memory:"), limits, Duration::ZERO)
+    }
+
+    fn open_with(
+        limits: &Limits,
+        open: impl FnOnce(&Context, &mut *mut c::sqlite3) -> Result<c_int, Code>,
+    ) -> Result<Self, Code> {
         initialize()?;
-        let context = Arc::<Context>::default();
-        // SAFETY: the strings outlive the call, and the VFS the connection; the manager's data passes to SQLite.
-        let open =
-            |vfs| unsafe { c::libsql_open_v3(path.as_ptr(), &mut raw, flags, vfs, manager(wal)) };
-        context.vfs.replace(vfs);
-        let code = context.with_vfs(open);
+        let (context, mut raw) = (Arc::<Context>::default(), ptr::null_mut());
+        let code = open(&context, &mut raw)?;
         let connection = Self {
             raw,
             context,
@@ -175,7 +177,7 @@ impl Connection {
             }));
         }
         Code::check(code)?;
-        connection.set_up(setup)?;
+        connection.set_up(limits)?;
         Ok(connection)
     }
 
@@ -205,17 +207,10 @@ impl Connection {
         self
     }
 
-    /// Opens an ordinary SQLite file outside a node. Its WAL, if any, is read-only.
-    pub(crate) fn open_plain(path: &Path, setup: &Setup<'_>) -> Result<Self, Code> {
-        Self::open(path, Arc::new(Mutex::new(ReadOnlyWal(None))), setup)
-    }
-
-    fn set_up(&self, setup: &Setup<'_>) -> Result<(), Code> {
+    fn set_up(&self, limits: &Limits) -> Result<(), Code> {
         let context = Arc::as_ptr(&self.context).cast_mut().cast::<c_void>();
-        let busy_ms = c_int::try_from(setup.busy_timeout.as_millis()).unwrap_or(c_int::MAX);
         // SAFETY: the connection is open; the context lives as long as it and its statements.
         unsafe {
-            Code::check(c::sqlite3_busy_timeout(self.raw, busy_ms))?;
             Code::check(c::sqlite3_wal_autocheckpoint(self.raw, 0))?;
             math::add_to(self.raw)?;
             for option in [
@@ -234,7 +229,7 @@ impl Connection {
         }
         self.add_counters(context)?;
         self.set_check_interval(PROGRESS_STEPS);
-        self.limit(setup.limits);
+        self.limit(limits);
         Ok(())
     }
 
@@ -441,9 +436,9 @@ impl Connection {
         self.context.turns.replace(turns);
     }
 
-    /// Calls `hook` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement. It can be set once.
-    pub(crate) fn set_progress_hook(&self, hook: Box<dyn Fn() + Send>) {
-        let _ = self.context.hook.set(ProgressHook(hook));
+    /// Calls `hook` every [`PROGRESS_STEPS`] steps, on the thread that runs the statement.
+    pub(crate) fn set_progress_hook(&self, hook: Option<ProgressHook>) {
+        self.context.hook.replace(hook);
     }
 
     /// Counts a finished statement's steps, including those that the progress handler missed. Returns the limit that was exceeded, if any.
@@ -517,28 +512,16 @@ impl Connection {
         unsafe { c::sqlite3_get_autocommit(self.raw) != 0 }
     }
 
-    /// Runs a checkpoint in SQLite's `mode`. The flag is true if SQLite returned BUSY, so the checkpoint is incomplete.
-    pub(crate) fn checkpoint(&self, mode: c_int) -> Result<(bool, CheckpointCounts), Code> {
-        let mut counts = CheckpointCounts {
-            frames: -1,
-            backfilled: -1,
-        };
-        // SAFETY: the connection is open; a null name stands for every attached database, of which
-        // there is one.
-        let code = unsafe {
-            c::sqlite3_wal_checkpoint_v2(
-                self.raw,
-                ptr::null(),
-                mode,
-                &mut counts.frames,
-                &mut counts.backfilled,
-            )
-        };
-        if Code(code).primary() == Code::BUSY {
-            return Ok((true, counts));
-        }
-        Code::check(code)?;
-        Ok((false, counts))
+    /// Whether the connection is reading or writing any of its databases.
+    pub(crate) fn has_snapshot(&self) -> bool {
+        // SAFETY: the connection is open. A null name stands for all its databases.
+        unsafe { c::sqlite3_txn_state(self.raw, ptr::null()) != c::SQLITE_TXN_NONE }
+    }
+
+    /// Returns the database's page count as the open transaction sees it, or `None` if that has not read the database.
+    pub(crate) fn page_count(&self) -> Option<u32> {
+        // SAFETY: the connection is open.
+        Some(unsafe { c::tidemark_page_count(self.raw) }).filter(|pages| *pages > 0)
     }
 }
 
@@ -576,6 +559,7 @@ impl Context {
             self.vacuum.set(Some(vacuum));
             return Ok(verdict);
         }
+        self.sharing.check(action)?;
         let stack_bytes = self.stack_start.get().abs_diff(stack_address());
         self.guards.borrow_mut().check(action, stack_bytes)?;
         let mut facts = self.facts.borrow_mut();
@@ -626,8 +610,8 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     // SAFETY: `set_up` passed the connection's context, which the connection and every statement keep
     // alive; SQLite calls this on the thread that runs the statement.
     let context = unsafe { &*context.cast::<Context>() };
-    if let Some(ProgressHook(hook)) = context.hook.get()
-        && catch_unwind(AssertUnwindSafe(hook)).is_err()
+    if let Some(ProgressHook(hook)) = &*context.hook.borrow()
+        && catch_unwind(AssertUnwindSafe(&**hook)).is_err()
     {
         return 1;
     }

@@ -10,7 +10,6 @@ use tidemark_host::DiskPath;
 use super::plain_connection::PlainConnection;
 use super::result_code::Code;
 use super::vfs::Vfs;
-use crate::files::sqlite_files::SqliteFiles;
 
 /// Returns the problems that SQLite finds in the file at `path`, which must not change meanwhile. Ignores any WAL. With `full`,
 /// indexes are also compared with their tables.
@@ -21,7 +20,7 @@ pub(crate) fn check(path: &DiskPath, full: bool) -> Result<Vec<String>, Code> {
     } else {
         c"PRAGMA quick_check(20)"
     };
-    let vfs = Vfs::new(&SqliteFiles::new(path.clone()))?;
+    let vfs = Vfs::new(path.parent().as_ref().unwrap_or(path))?;
     let flags = c::SQLITE_OPEN_READONLY | c::SQLITE_OPEN_URI;
     // SAFETY: `plain` is dropped before `vfs`.
     let plain = vfs.with_registered(|vfs| unsafe { PlainConnection::open(&uri, flags, vfs) })?;

@@ -16,7 +16,6 @@ mod clock;
 mod connection;
 mod double_quotes;
 mod function_call;
-mod inner_wal;
 mod integrity_check;
 mod math;
 mod mmap;
@@ -32,17 +31,15 @@ mod vfs;
 mod virtual_wal;
 mod writable_schema;
 mod write_back;
-mod write_buffer;
-mod write_hook;
 
 pub(crate) use c_string::tail;
-pub(crate) use clock::take_clock_was_read;
+pub(crate) use clock::{sleep_a_millisecond, take_clock_was_read};
 pub(crate) use connection::{
-    Connection, FunctionMemory, NoMemory, Setup, StopReason, refusal, refuse, take_memory_growth,
+    Connection, FunctionMemory, NoMemory, ProgressHook, StopReason, refusal, refuse,
+    take_memory_growth,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;
-pub(crate) use inner_wal::{InnerWal, WalKey};
 pub(crate) use integrity_check::check;
 pub(crate) use mmap::{MappedText, blank_out, map, unmap};
 pub use paged_view::CAN_MAP_ENCRYPTED_FILES;
@@ -50,10 +47,12 @@ pub(crate) use paged_view::PagedView;
 pub(crate) use result_code::Code;
 pub(crate) use scratch_table::create_in_scratch;
 pub(crate) use statement::{Prepared, Step};
-pub(crate) use virtual_wal::{CheckpointCall, PageList, VirtualWal};
+pub(crate) use virtual_wal::{AnyWal, PageList, VirtualWal};
 pub(crate) use writable_schema::with_writable_schema;
 pub use write_back::write_back;
-pub(crate) use write_back::{SYNC_CHUNK_BYTES, begin_write_back, end_write_back};
+pub(crate) use write_back::{
+    SYNC_CHUNK_BYTES, begin_write_back, check_file_system, completed_blocks, end_write_back,
+};
 
 #[cfg(test)]
 mod tests {

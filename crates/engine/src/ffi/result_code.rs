@@ -23,7 +23,6 @@ impl Code {
     pub(crate) const NOTADB: i32 = c::SQLITE_NOTADB;
     pub(crate) const PROTOCOL: i32 = c::SQLITE_PROTOCOL;
     pub(crate) const READONLY: i32 = c::SQLITE_READONLY;
-    pub(crate) const SHORT_READ: i32 = c::SQLITE_IOERR_SHORT_READ;
     pub(crate) const TOOBIG: i32 = c::SQLITE_TOOBIG;
 
     pub(crate) fn check(raw: i32) -> Result<(), Code> {

@@ -1,4 +1,7 @@
-//! The VFS through which SQLite reaches the files of a database on its [`Disk`](tidemark_host::Disk).
+//! The VFS through which SQLite reaches its temporary files on the node's [`Disk`](tidemark_host::Disk).
+//!
+//! A database's pages come from the virtual WAL, so its file is only a placeholder with a header. Only the integrity check of a stopped
+//! node reads a real database file, which it opens read-only.
 //!
 //! Each connection has its own VFS, because the VFS is the only context that SQLite passes when it opens a temporary file. Time,
 //! sleep and randomness are those of SQLite's default VFS.
@@ -7,36 +10,39 @@ mod file;
 
 use std::cell::UnsafeCell;
 use std::ffi::{CStr, CString, OsStr, c_char, c_int};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use tidemark_host::{DiskPath, Mode};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_libsql as c;
 
-pub(super) use self::file::open_again;
-use self::file::{Kind, VfsFile};
+use self::file::VfsFile;
 use super::connection::initialize;
 use super::result_code::Code;
-use crate::files::sqlite_files::SqliteFiles;
+
+/// Names a directory for SQLite's temporary files.
+const TMPDIR_ENV_VAR: &str = "SQLITE_TMPDIR";
 
 /// The VFS of one connection. It must outlive that connection.
 #[derive(Debug)]
 pub(super) struct Vfs {
     raw: Box<UnsafeCell<c::sqlite3_vfs>>,
     name: CString,
-    /// Keeps alive the files that `raw` points to.
-    _files: Arc<SqliteFiles>,
+    /// Keeps alive the path that `raw` points to.
+    _directory: Arc<DiskPath>,
 }
 
-// SAFETY: `raw` changes only in `with_registered`, under SQLite's lock. It points to `name` and the files, which any thread may use.
+// SAFETY: `raw` changes only in `with_registered`, under SQLite's lock. It points to `name` and the path, which any thread may use.
 unsafe impl Send for Vfs {}
 
 impl Vfs {
-    pub(super) fn new(files: &Arc<SqliteFiles>) -> Result<Self, Code> {
+    /// Makes a VFS for the database in `directory`, and for those beside it.
+    pub(super) fn new(directory: &DiskPath) -> Result<Self, Code> {
+        let directory = Arc::new(directory.parent().unwrap_or_else(|| directory.clone()));
         initialize()?;
         // SAFETY: SQLite is initialised, so it has a default VFS, which is a static. Only its link to the next one changes,
         // and that is not read.
@@ -48,7 +54,7 @@ impl Vfs {
                 mxPathname: (*default).mxPathname,
                 pNext: ptr::null_mut(),
                 zName: ptr::null(),
-                pAppData: Arc::as_ptr(files).cast_mut().cast(),
+                pAppData: Arc::as_ptr(&directory).cast_mut().cast(),
                 xOpen: Some(x_open),
                 xDelete: Some(x_delete),
                 xAccess: Some(x_access),
@@ -74,7 +80,7 @@ impl Vfs {
         Ok(Self {
             raw,
             name,
-            _files: Arc::clone(files),
+            _directory: directory,
         })
     }
 
@@ -106,17 +112,16 @@ fn to_result_code(work: impl FnOnce() -> Result<(), c_int>) -> c_int {
     }
 }
 
-/// # Safety
-/// `vfs` is that of a living [`Vfs`], and `name` ends with a zero.
-unsafe fn path(vfs: *mut c::sqlite3_vfs, name: *const c_char) -> DiskPath {
-    // SAFETY: by this function's contract.
-    let (files, name) = unsafe {
-        (
-            &*(*vfs).pAppData.cast::<SqliteFiles>(),
-            CStr::from_ptr(name),
-        )
-    };
-    files.main.with_path(OsStr::from_bytes(name.to_bytes()))
+/// Makes a file for what SQLite cannot keep in memory, such as a large sort.
+///
+/// It lies beside the database's directory. `/tmp` is often in memory, and would count against the node's memory.
+fn temporary_file(directory: &DiskPath) -> io::Result<DiskFile> {
+    let named = std::env::var_os(TMPDIR_ENV_VAR).map(|it| directory.with_path(it));
+    named
+        .filter(DiskPath::is_dir)
+        .as_ref()
+        .unwrap_or(directory)
+        .temporary_file()
 }
 
 unsafe extern "C" fn x_open(
@@ -127,22 +132,17 @@ unsafe extern "C" fn x_open(
     flags_out: *mut c_int,
 ) -> c_int {
     let has = |flag| flags & flag != 0;
-    let mode = Mode {
-        writes: has(c::SQLITE_OPEN_READWRITE),
-        creates: has(c::SQLITE_OPEN_CREATE),
-        ..Mode::READ
-    };
     // SAFETY: SQLite passes our VFS, a name or null, and `szOsFile` bytes, aligned to eight. It closes a file only if that
     // has methods, and before its connection is gone.
     to_result_code(|| unsafe {
         (*file).pMethods = ptr::null();
-        let files = (*vfs).pAppData.cast::<SqliteFiles>().cast_const();
-        let path = (!name.is_null()).then(|| path(vfs, name));
-        let opened = match &path {
-            None => (*files).temporary_file().map(Kind::Other),
-            Some(_) if has(c::SQLITE_OPEN_MAIN_DB) => (*files).main_file(mode).map(Kind::Main),
-            Some(path) if has(c::SQLITE_OPEN_WAL) => (*files).wal_file(path, mode).map(Kind::Wal),
-            Some(path) => path.open_with(mode).map(Kind::Other),
+        let directory = &*(*vfs).pAppData.cast::<DiskPath>();
+        let name = (!name.is_null()).then(|| OsStr::from_bytes(CStr::from_ptr(name).to_bytes()));
+        let opened = match name {
+            None => temporary_file(directory).map(Some),
+            Some(_) if !has(c::SQLITE_OPEN_MAIN_DB) => return Err(c::SQLITE_CANTOPEN),
+            Some(_) if has(c::SQLITE_OPEN_READWRITE) => Ok(None),
+            Some(name) => directory.with_path(name).open().map(Some),
         };
         let opened = opened.map_err(|error| match Errno::from_io_error(&error) {
             // SQLite's text for CANTOPEN does not say that the disk is the cause.
@@ -150,7 +150,7 @@ unsafe extern "C" fn x_open(
             Some(Errno::IO) => c::SQLITE_IOERR,
             _ => c::SQLITE_CANTOPEN,
         })?;
-        (file.cast::<VfsFile>()).write(VfsFile::new(files, opened));
+        (file.cast::<VfsFile>()).write(VfsFile::new(opened));
         if !flags_out.is_null() {
             *flags_out = flags;
         }
@@ -158,33 +158,20 @@ unsafe extern "C" fn x_open(
     })
 }
 
-unsafe extern "C" fn x_delete(vfs: *mut c::sqlite3_vfs, name: *const c_char, sync: c_int) -> c_int {
-    to_result_code(|| {
-        // SAFETY: SQLite passes our VFS and a name.
-        let path = unsafe { path(vfs, name) };
-        match path.remove_file() {
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(c::SQLITE_IOERR_DELETE_NOENT),
-            removed => removed.map_err(|_| c::SQLITE_IOERR_DELETE),
-        }?;
-        let synced = path.parent().filter(|_| sync != 0).map(|it| it.sync());
-        synced
-            .unwrap_or(Ok(()))
-            .map_err(|_| c::SQLITE_IOERR_DIR_FSYNC)
-    })
+extern "C" fn x_delete(_: *mut c::sqlite3_vfs, _name: *const c_char, _sync: c_int) -> c_int {
+    c::SQLITE_IOERR_DELETE_NOENT
 }
 
-/// SQLite asks only whether a journal or a WAL exists. An empty one counts as missing.
+/// SQLite asks only whether a journal exists, which it never does.
 unsafe extern "C" fn x_access(
-    vfs: *mut c::sqlite3_vfs,
-    name: *const c_char,
+    _: *mut c::sqlite3_vfs,
+    _name: *const c_char,
     _question: c_int,
     exists: *mut c_int,
 ) -> c_int {
-    to_result_code(|| {
-        // SAFETY: SQLite passes our VFS, a name, and a valid out-pointer.
-        unsafe { *exists = c_int::from(path(vfs, name).size().is_ok_and(|size| size > 0)) };
-        Ok(())
-    })
+    // SAFETY: SQLite passes a valid out-pointer.
+    unsafe { *exists = 0 };
+    c::SQLITE_OK
 }
 
 /// Returns the path unchanged. A relative path stays valid, as the process never changes its working directory.
@@ -207,17 +194,15 @@ unsafe extern "C" fn x_full_pathname(
 
 #[cfg(test)]
 mod tests {
-    use std::io;
     use std::path::{Path, PathBuf};
     use std::sync::Mutex;
-    use std::time::Duration;
 
-    use tidemark_host::{Disk, OpenFile, SystemDisk, TempDir};
+    use tidemark_host::{Disk, Mode, OpenFile, SystemDisk, TempDir};
 
     use super::*;
-    use crate::ffi::{Connection, Setup, Step};
-    use crate::files::genesis;
-    use crate::options::Limits;
+    use crate::ffi::{Step, check};
+    use crate::read::readers::Reader;
+    use crate::{Database, Options};
 
     /// A disk that records the directories in which temporary files are created.
     #[derive(Default)]
@@ -247,13 +232,7 @@ mod tests {
             (Errno::NOENT, Code::CANTOPEN),
         ] {
             let directory = DiskPath::new(Arc::new(Failing(errno)), home.path().to_path_buf());
-            let files = SqliteFiles::new(crate::files::main_path(&directory));
-            let setup = Setup {
-                files: Some(&files),
-                limits: &Limits::default(),
-                busy_timeout: Duration::from_secs(1),
-            };
-            let opened = Connection::open_plain(&files.main, &setup);
+            let opened = check(&crate::files::main_path(&directory), false);
             assert_eq!(opened.err(), Some(Code(code)));
         }
     }
@@ -266,15 +245,13 @@ mod tests {
             Arc::new(RecordingDisk::default()),
         );
         let directory = DiskPath::new(disk.clone(), home.path().join("database").to_path_buf());
-        directory.create_dir().expect("made");
-        let files = SqliteFiles::new(crate::files::main_path(&directory));
-        files.main.write(genesis::PAGE).expect("written");
-        let setup = Setup {
-            files: Some(&files),
-            limits: &Limits::default(),
-            busy_timeout: Duration::from_secs(1),
-        };
-        let connection = Connection::open_plain(&files.main, &setup).expect("opened");
+        let opened = Database::open(
+            &directory,
+            tidemark_protocol::LocalId::CATALOGUE,
+            &Options::default(),
+        );
+        let reader = Reader::open(opened.expect("opened").database.shared()).expect("connected");
+        let connection = reader.sql.connection();
         let sort =
             c"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40000)
                      SELECT randomblob(500) AS b FROM n ORDER BY b";

@@ -8,12 +8,7 @@
 use std::io;
 use std::ops::Range;
 
-use tidemark_libsql as c;
-
 use tidemark_host::DiskFile;
-
-use super::result_code::Code;
-use super::write_hook::{OriginalFile, with_writes_diverted};
 
 /// Bytes written between two syncs of a large file.
 pub(crate) const SYNC_CHUNK_BYTES: usize = 1 << 20;
@@ -31,7 +26,7 @@ pub fn write_back(file: &DiskFile) -> io::Result<()> {
         .try_for_each(|offset| end_write_back(file, offset..offset + WRITE_BACK_BYTES))
 }
 
-/// Writes back a byte range of the file, and waits until that is done.
+/// Writes back a byte range of the file, and waits until that is done. An empty range extends to the end of the file.
 #[cfg(target_os = "linux")]
 pub(crate) fn end_write_back(file: &DiskFile, bytes: Range<usize>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
@@ -54,8 +49,21 @@ pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Resu
     Ok(())
 }
 
+/// Syncs the file system, and fails if any write to it has failed since `handle` was opened. A newer handle would miss an error that
+/// another caller has already seen.
+#[cfg(target_os = "linux")]
+pub(crate) fn check_file_system(handle: &DiskFile) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(handle.system_file())?)
+}
+
+/// Does nothing: only Linux has `syncfs`.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn check_file_system(_handle: &DiskFile) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns the aligned blocks that an append has filled, for early writeback. `None` if there are none, or over `SYNC_CHUNK_BYTES`.
-pub(super) fn completed_blocks(written: Range<usize>) -> Option<Range<usize>> {
+pub(crate) fn completed_blocks(written: Range<usize>) -> Option<Range<usize>> {
     let piece = |offset: usize| offset - offset % WRITE_BACK_BYTES;
     let filled = piece(written.start)..piece(written.end);
     (!filled.is_empty() && filled.len() <= SYNC_CHUNK_BYTES).then_some(filled)
@@ -81,30 +89,6 @@ pub(crate) fn begin_write_back(file: &DiskFile, bytes: Range<usize>) {
 /// Does nothing: only Linux has `sync_file_range`.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn begin_write_back(_file: &DiskFile, _bytes: Range<usize>) {}
-
-/// Runs `work`, syncing the file after every `SYNC_CHUNK_BYTES` written to it. `check` sees each write first, and may refuse it.
-///
-/// # Safety
-/// `file` is open, and nobody uses it meanwhile but `work`, which does not close it.
-pub(super) unsafe fn with_periodic_sync<R>(
-    file: *mut c::sqlite3_file,
-    check: impl Fn(&[u8], i64) -> Result<(), Code>,
-    work: impl FnOnce() -> R,
-) -> R {
-    let mut unsynced = 0;
-    let mut write = |file: &OriginalFile, bytes: &[u8], offset| {
-        check(bytes, offset)?;
-        file.write(bytes, offset)?;
-        unsynced += bytes.len();
-        if unsynced < SYNC_CHUNK_BYTES {
-            return Ok(());
-        }
-        unsynced = 0;
-        file.sync()
-    };
-    // SAFETY: by this function's contract.
-    unsafe { with_writes_diverted(file, &mut write, work) }
-}
 
 #[cfg(test)]
 mod tests {

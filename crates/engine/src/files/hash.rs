@@ -205,6 +205,10 @@ impl TipHashes {
         self.changed.len()
     }
 
+    pub(crate) fn shrink(&mut self) {
+        self.changed.shrink_to_fit();
+    }
+
     /// Drops the differences. Call it when the base has caught up.
     pub(crate) fn clear(&mut self) {
         self.changed.clear();

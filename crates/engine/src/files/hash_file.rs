@@ -29,8 +29,8 @@ use tidemark_host::{DiskFile, DiskPath, Metadata, Mode};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
-use crate::ffi::WalKey;
 use crate::files::hash::PageHashes;
+use crate::files::wal_format::WalKey;
 use crate::files::{self, HASHES, WAL, at, main_path};
 use crate::options::SMALL_BYTES_MAX;
 use crate::state::known_hashes::{KnownHashes, Version};

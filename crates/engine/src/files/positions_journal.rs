@@ -76,6 +76,18 @@ impl Journal {
         })
     }
 
+    /// Starts the journal of an empty database. A journal that a power loss has emptied means the same.
+    pub(crate) fn create_unsynced(directory: &DiskPath, id: LocalId) -> Result<(), EngineError> {
+        let (new, path) = (
+            directory.join(format!("{POSITIONS}.new")),
+            directory.join(POSITIONS),
+        );
+        let written = new.write(encode(id, &crate::files::genesis::position()));
+        written
+            .and_then(|()| new.rename(&path))
+            .map_err(at("create", &path))
+    }
+
     /// Opens the journal and truncates a damaged tail. Returns `None` if it is missing or has no valid entry.
     pub(crate) fn open(
         directory: &DiskPath,

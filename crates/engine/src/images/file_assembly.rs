@@ -56,9 +56,9 @@ impl OldPages {
     }
 
     /// The pages of a copy with no known damage. Reads only those of the schema.
-    pub fn known(mut snapshot: Snapshot) -> Self {
+    pub fn known(snapshot: Snapshot) -> Self {
         let intact = snapshot
-            .schema_pages()
+            .read_schema(usize::MAX, &mut |_| ())
             .map(|pages| (snapshot.position(), pages));
         let hashes = snapshot.known_hashes();
         Self {

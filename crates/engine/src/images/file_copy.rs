@@ -5,7 +5,7 @@
 
 use std::io;
 
-use tidemark_host::{DiskPath, Mode};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use crate::database::Database;
@@ -26,7 +26,7 @@ impl Database {
         mut read: impl FnMut(PageNo, &mut [u8; PAGE_SIZE]) -> io::Result<()>,
         mut step: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        let main = self.shared().files.main_file(Mode::WRITE)?.handle()?;
+        let main = self.shared().files.main.handle()?;
         let main = &**main;
         let file = path.create()?;
         let is_shared = file.try_share_blocks(&**main);

@@ -10,6 +10,7 @@ use super::{Owner, TIP_SWEEP_MIN};
 use crate::error::{ApplyError, EngineError};
 use crate::files::hash::{Change, TipHashes};
 use crate::sabotage;
+use crate::state::dirty_pages::DirtyPages;
 
 impl Owner {
     /// Applies all pending transactions up to `up_to` at once. Readers see them from now on.
@@ -213,10 +214,8 @@ impl Owner {
             return self.write(Some(next), transactions, changes);
         };
         self.shared.known.advance(changes);
-        let pages = self.shared.known.read().newest.page_count();
         self.applied_position = Some(next);
-        self.shared
-            .record_dirty(self.wal_key, self.applied_position, pages, dirty);
+        self.shared.publish(Some(next), changes, None, dirty);
         Ok(())
     }
 
@@ -236,28 +235,19 @@ impl Owner {
         transactions: &[Transaction],
         changes: &[Change],
     ) -> Result<(), EngineError> {
-        // A failure must poison the owner, because the transactions may have been removed from the overlay already.
-        self.connect().map_err(|error| self.poison(error))?;
         self.shared.known.advance(changes);
         let before = std::mem::replace(&mut self.written, self.shared.known.version());
         let pages_after = self.shared.known.read().newest.page_count();
-        let changing_wal = self.shared.begin_wal_change();
         let written = self.lock()?.write(transactions, pages_after);
-        let key = match written {
-            Ok(key) => key,
-            Err(code) => {
-                drop(changing_wal);
-                return Err(self.poison(EngineError::of_code("write to the WAL", code)));
-            }
-        };
-        self.shared.record(key, position, pages_after);
-        drop(changing_wal);
+        let end = written.map_err(|error| self.poison(error))?;
+        self.shared
+            .publish(position, changes, Some(end), DirtyPages::default());
         self.applied_position = position;
-        if !self.wal_key.is_within(key) {
-            self.backfill.copied = 0; // the WAL started over
+        if !self.wal_key.is_within(end.key) {
+            // The WAL has started over.
             self.shared.known.forget_before(before);
         }
-        self.wal_key = key;
+        self.wal_key = end.key;
         self.update_memory();
         fail_point!("engine-after-inject");
         Ok(())

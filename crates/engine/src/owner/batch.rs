@@ -32,9 +32,7 @@ impl Owner {
         let images = if replaced.len() > COPIED_PAGES_MAX {
             OldImages::Pinned(Box::new(Mutex::new(Snapshot::take(&self.shared)?)))
         } else {
-            self.connect()?;
-            let images = self.lock()?.applied_pages(&replaced);
-            OldImages::Copied(images.map_err(|code| EngineError::of_code("read old pages", code))?)
+            OldImages::Copied(self.lock()?.applied_pages(&replaced)?)
         };
         Ok(Batch {
             transactions: transactions.to_vec(),

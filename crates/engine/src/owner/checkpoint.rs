@@ -3,13 +3,14 @@
 use std::io;
 
 use fail::fail_point;
-use tidemark_host::{Metadata, Mode, is_disk_broken};
+use tidemark_host::{Metadata, is_disk_broken};
 use tidemark_protocol::{PAGE_SIZE, Position};
 
 use super::Owner;
+use super::copier::copy_frames;
 use crate::error::EngineError;
-use crate::ffi::{Code, VirtualWal};
-use crate::sql::engine_error;
+use crate::ffi::sleep_a_millisecond;
+use crate::state::wal_readers::WalReaders;
 
 /// A checkpoint leaves this much of the disk free.
 const FREE_BYTES_MIN: u64 = 1 << 20;
@@ -44,59 +45,41 @@ impl Owner {
         self.check_poison()?;
         self.roll_back_open()?;
         self.write_dirty_pages()?;
-        if self.backfill.is_under_way() || !self.may_checkpoint() {
+        if self.has_copier || !self.may_checkpoint() {
             return Ok(CheckpointReport {
                 wal_frames: self.wal_frames(),
-                backfilled: self.backfill.copied,
+                backfilled: self.shared.wal().copied,
                 busy: true,
                 durable: None,
             });
         }
-        self.connect()?;
         let header = self.hash_file.before_checkpoint(self.wal_key);
         if let Err(error) = header.and_then(|header| header.sync()) {
             return Err(self.poison(error));
         }
         fail_point!("engine-before-checkpoint");
-        let mode = match mode {
-            CheckpointMode::Passive => tidemark_libsql::SQLITE_CHECKPOINT_PASSIVE,
-            CheckpointMode::Restart => tidemark_libsql::SQLITE_CHECKPOINT_RESTART,
-            CheckpointMode::Truncate => tidemark_libsql::SQLITE_CHECKPOINT_TRUNCATE,
+        let waits = mode != CheckpointMode::Passive;
+        let mut pauses_left = if waits {
+            self.shared.options.checkpoint_wait.as_millis()
+        } else {
+            0
         };
-        // A truncating checkpoint changes the WAL's salt. The guard covers the time until the new salt's position is published.
-        let changing_wal = self.shared.begin_wal_change();
-        let done = self.sql.connection().checkpoint(mode);
-        let key = match self.lock()?.inner() {
-            Ok(inner) => inner.key(),
-            Err(_) => return Err(self.shared.poisoned_error("the connection has no WAL")),
-        };
-        let pages = self.shared.known.read().newest.page_count();
-        self.shared.record(key, self.applied_position, pages);
-        drop(changing_wal);
-        let (busy, counts) = match done {
-            Ok(done) => done,
-            Err(code) => {
-                if code.0 == Code::DAMAGED
-                    && let Some(damage) = self.shared.known.error()
-                {
-                    // No write failed. The checkpoint stopped before the damaged page, and the WAL is still valid.
-                    return Err(damage);
-                }
-                let error = engine_error(self.sql.connection(), code, "checkpoint");
-                return Err(self.poison(error));
-            }
-        };
-        fail_point!("engine-after-checkpoint");
-        if !self.wal_key.is_within(key) {
-            // The WAL was truncated, so no reader needs the older hashes.
+        self.wait_for_readers(&mut pauses_left, |wal| {
+            wal.last_to_copy() == wal.end.key.frames()
+        });
+        let complete = copy_frames(&self.shared).map_err(|error| self.copy_failed(error))?;
+        let busy = waits && !self.wait_for_readers(&mut pauses_left, WalReaders::may_start_over);
+        if mode == CheckpointMode::Truncate && !busy {
+            self.wal_key = self.shared.wal().try_start_over().key;
+            self.shared
+                .files
+                .truncate_wal()
+                .map_err(|error| self.poison(error))?;
+            // No reader needs the older hashes any more.
             self.shared.known.forget_before(self.shared.known.version());
+            self.update_memory();
         }
-        self.wal_key = key;
-        self.update_memory();
-        let frames = u32::try_from(counts.frames).ok();
-        let backfilled = u32::try_from(counts.backfilled).ok();
-        self.backfill.copied = backfilled.unwrap_or(self.backfill.copied);
-        let complete = frames.is_some() && frames == backfilled;
+        fail_point!("engine-after-checkpoint");
         if complete {
             self.store_hashes();
         }
@@ -108,14 +91,30 @@ impl Owner {
         }
         fail_point!("engine-after-rewrite");
         Ok(CheckpointReport {
-            wal_frames: frames.unwrap_or(0),
-            backfilled: backfilled.unwrap_or(0),
+            wal_frames: self.wal_frames(),
+            backfilled: self.shared.wal().copied,
             busy,
             durable,
         })
     }
 
-    /// Whether a checkpoint may run. It needs disk space, and a known position: SQLite may reject a half-replayed file.
+    /// Waits for at most `pauses_left` milliseconds until `is_ready`, and returns whether it is.
+    fn wait_for_readers(
+        &self,
+        pauses_left: &mut u128,
+        is_ready: impl Fn(&WalReaders) -> bool,
+    ) -> bool {
+        while !is_ready(&self.shared.wal()) {
+            if *pauses_left == 0 {
+                return false;
+            }
+            *pauses_left -= 1;
+            sleep_a_millisecond();
+        }
+        true
+    }
+
+    /// Whether a checkpoint may run. It needs disk space, and a known position: a half-replayed file may not open again.
     pub(super) fn may_checkpoint(&self) -> bool {
         self.applied_position.is_some() && self.preallocate_growth()
     }
@@ -125,7 +124,7 @@ impl Owner {
     fn preallocate_growth(&self) -> bool {
         let take = || -> io::Result<bool> {
             let wanted = u64::from(self.shared.known.read().newest.page_count()) * PAGE_SIZE as u64;
-            let file = self.shared.files.main_file(Mode::WRITE)?.handle()?;
+            let file = self.shared.files.main.handle()?;
             let Metadata {
                 size, allocated, ..
             } = file.metadata()?;

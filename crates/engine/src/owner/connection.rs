@@ -1,15 +1,21 @@
-//! Opens the owner's SQLite connection on demand, and closes it between transactions to save memory.
+//! Opens the owner's SQLite connection on demand, or borrows a shared one for a transaction.
 //!
 //! A node cannot afford a connection for each open database. Closing one loses no state and needs no write or sync, because
-//! uncommitted transactions, dirty pages and the WAL index are all kept outside the connection.
+//! uncommitted transactions, dirty pages and the files are all kept outside the connection.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use super::Owner;
-use crate::error::EngineError;
-use crate::ffi::{Code, Connection, VirtualWal};
-use crate::sql::{Sql, engine_error};
+use tidemark_protocol::render::{Discard, ResultSink};
+use tidemark_protocol::{Rights, Rules, Seq};
+
+use super::script::Input;
+use super::{Owner, Sealed};
+use crate::error::{EngineError, ExecuteError};
+use crate::ffi::ProgressHook;
+use crate::sql::run_control::Control;
+use crate::sql::{Access, Sql};
+use crate::state::connection_pool::schema_to_share;
 
 /// The owner's SQL connection, if open. Dereferencing it panics unless [`Owner::connect`] was called.
 #[derive(Debug, Default)]
@@ -18,20 +24,15 @@ pub(super) struct OwnerConnection {
     hook: Option<ProgressHook>,
 }
 
-#[derive(Clone, derive_more::Debug)]
-#[debug("ProgressHook")]
-struct ProgressHook(Arc<dyn Fn() + Send + Sync>);
-
 impl OwnerConnection {
     /// Whether the connection still has an open transaction, or a setting that one changed.
     pub(super) fn is_in_use(&self) -> bool {
         self.sql.as_ref().is_some_and(|sql| !sql.is_idle())
     }
 
-    fn install_hook(&self) {
-        if let (Some(sql), Some(ProgressHook(hook))) = (&self.sql, self.hook.clone()) {
-            sql.connection().set_progress_hook(Box::new(move || hook()));
-        }
+    fn set(&mut self, sql: Sql) {
+        sql.connection().set_progress_hook(self.hook.clone());
+        self.sql = Some(Box::new(sql));
     }
 }
 
@@ -54,7 +55,9 @@ impl Owner {
     /// hundred steps of SQLite. It can be set once.
     pub fn set_progress_hook(&mut self, hook: impl Fn() + Send + Sync + 'static) {
         self.sql.hook.get_or_insert(ProgressHook(Arc::new(hook)));
-        self.sql.install_hook();
+        if let Some(sql) = &self.sql.sql {
+            sql.connection().set_progress_hook(self.sql.hook.clone());
+        }
     }
 
     /// Closes the connection until it is needed again, unless an interactive transaction uses it.
@@ -65,48 +68,82 @@ impl Owner {
         }
     }
 
-    /// Disconnects unless the node has memory for the connection. Call it whenever the owner has no more work.
-    pub fn disconnect_if_low_memory(&mut self) {
-        if (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().may_stay_open()) {
+    /// Disconnects unless the connection is worth its memory. Call it whenever the owner has no more work.
+    pub fn release_idle_memory(&mut self) {
+        if self.has_migrated_to_shared_schema()
+            || (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().may_stay_open())
+        {
             self.disconnect();
+        }
+        if self.sql.sql.is_none() && self.changes.is_empty() {
+            self.changes.shrink_to_fit();
+            self.tip.shrink();
+            if let Ok(mut wal) = self.wal.lock() {
+                wal.shrink();
+            }
         }
     }
 
-    /// Opens the connection if it is closed. A failure changes nothing.
+    /// Whether a change of the schema was just applied, after which shared connections can serve the database. Creating or migrating
+    /// thousands of tenants would otherwise leave a connection for each.
+    fn has_migrated_to_shared_schema(&mut self) -> bool {
+        self.changes.is_empty()
+            && self.interactive.is_none()
+            && self
+                .sql
+                .sql
+                .as_mut()
+                .is_some_and(|sql| sql.take_schema_change())
+            && schema_to_share(&self.shared, &self.shared.owner_use, &[], &mut Discard)
+                .is_some_and(|(_, schema)| schema.pool().is_some())
+    }
+
+    /// Opens the private connection if it is closed. A failure changes nothing.
     #[inline]
     pub(super) fn connect(&mut self) -> Result<(), EngineError> {
         self.shared.owner_use.note(&self.shared.options.budget);
-        if self.sql.sql.is_none() {
-            self.connect_again()?;
+        // Only a panic leaves a shared connection here.
+        if (self.sql.sql.as_ref()).is_none_or(|sql| sql.connection().is_shared()) {
+            let mut sql = self.shared.connect(self.wal.clone())?;
+            sql.follow_older_writers(Arc::clone(&self.shared.options.has_older_writers));
+            self.sql.set(sql);
         }
         Ok(())
     }
 
-    #[cold]
-    fn connect_again(&mut self) -> Result<(), EngineError> {
-        let wait = self.shared.options.checkpoint_wait;
-        let connection = self.shared.connect(self.wal.clone(), wait);
-        let connection = connection.map_err(|code| EngineError::of_code("open", code))?;
-        // Run a read to open the WAL. Tolerate corruption: pages must also be writable to a damaged or half-replayed file.
-        if let Err(code) = connection.run_internal(c"PRAGMA user_version") {
-            let is_corrupt = matches!(code.primary(), Code::CORRUPT | Code::NOTADB);
-            if self.lock()?.inner().is_err() || !(is_corrupt || self.shared.is_damaged()) {
-                return Err(engine_error(&connection, code, "open"));
-            }
+    /// Runs a transaction on a shared connection. Returns `None` if it needs the private one, and has then had no effect.
+    pub(super) fn run_on_shared<S: ResultSink>(
+        &mut self,
+        input: (Rules, Input<'_>),
+        seq_and_rights: (Seq, Rights),
+        control: &Control,
+        sink: &mut S,
+    ) -> Option<Result<Sealed, ExecuteError>> {
+        let (None, (Rules::Request, Input::Statements(statements))) = (&self.sql.sql, input) else {
+            return None;
+        };
+        let (_, schema) = schema_to_share(&self.shared, &self.shared.owner_use, statements, sink)?;
+        let pool = schema
+            .pool()
+            .filter(|_| !schema.may_be_changed_by(&self.changes))?;
+        self.sql.set(
+            pool.take(&self.shared, self.wal.clone(), Access::Write)
+                .ok()?,
+        );
+        let ran = self.run_transaction(input, seq_and_rights, control, sink);
+        let starts_over = self.sql.connection().has_refused_as_shared();
+        let sealed = self.end_transaction(ran, control);
+        let sql = self.sql.sql.take().expect("it was set above");
+        if matches!(
+            sealed,
+            Err(ExecuteError::Storage(_) | ExecuteError::Damaged { .. })
+        ) {
+            return Some(sealed);
         }
-        // The new connection has cached page 1, which may be stale: during an apply, transactions have left the overlay but are not
-        // yet in the WAL, and SQLite does not notice frames that bypass its pager.
-        self.lock()?.invalidate();
-        self.use_connection(connection);
-        Ok(())
-    }
-
-    pub(super) fn use_connection(&mut self, connection: Connection) {
-        let options = &self.shared.options;
-        let mut sql = Sql::new(connection, options.statements_cached, options.cache_kib);
-        sql.follow_older_writers(Arc::clone(&options.has_older_writers));
-        self.sql.sql = Some(Box::new(sql));
-        self.sql.install_hook();
-        self.shared.owner_use.note(&options.budget);
+        pool.give_back(*sql, Access::Write);
+        if starts_over {
+            sink.reset();
+        }
+        (!starts_over).then_some(sealed)
     }
 }

@@ -1,8 +1,8 @@
 //! Runs the long part of a checkpoint on another thread.
 //!
 //! A checkpoint syncs the WAL, copies its pages to the database file and syncs that. For some megabytes this takes tens to hundreds
-//! of milliseconds, which would block the owner, the database's only writing connection. So a [`Copier`] does it first, on its own
-//! thread and connection. [`Owner::checkpoint`] then copies only what was written meanwhile.
+//! of milliseconds, which would block the owner. So a [`Copier`] does it first, on its own thread. [`Owner::checkpoint`] then copies only
+//! what was written meanwhile.
 //!
 //! # What is on disk when
 //!
@@ -12,30 +12,19 @@
 //! 3. It syncs the database file.
 //!
 //! The frames stay in the WAL, which recovery uses after a crash. Only the owner's own checkpoint advances [`Owner::durable`]
-//! and rewrites the journal. It syncs both files again, but little is left to write by then.
+//! and rewrites the journal. Little is left to copy by then.
 //!
-//! # Avoiding SQLite's WAL-reset bug
-//!
-//! A checkpoint that runs concurrently with commits can hit a SQLite bug (fixed in 3.51.3, not in libSQL's version). If a checkpoint
-//! finds the WAL fully copied just before a commit starts the WAL over, it mistakes the new frames for the old ones and loses pages.
-//! The WAL starts over only when it is fully copied, and only checkpoints copy it. So [`Owner::copier`] returns a copier only while a
-//! frame is left to copy, and no other checkpoint runs until it ends. The WAL thus cannot start over before the copier has written
-//! its last page.
-//!
-//! [`Owner::checkpoint`]: crate::Owner::checkpoint
-//! [`Owner::copier`]: crate::Owner::copier
-//! [`Owner::durable`]: crate::Owner::durable
+//! The WAL starts over only when it is fully copied. A copier begins only while a frame is left to copy, and no other checkpoint runs
+//! until it ends. So the WAL cannot start over before the copier has synced its last page.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use fail::fail_point;
 
+use super::Owner;
 use crate::error::EngineError;
-use crate::ffi::{CheckpointCall, Code, Connection, InnerWal, VirtualWal};
 use crate::files::hash_file::UnsyncedHeader;
-use crate::state::known_hashes::KnownHashes;
 use crate::state::shared::Shared;
 
 /// A background checkpoint: copies WAL frames to the database file while the owner keeps writing.
@@ -45,93 +34,81 @@ pub struct Copier {
     hashes: UnsyncedHeader,
 }
 
-/// The result of a copier, for [`Owner::copied`](crate::Owner::copied).
+/// The result of a copier, for [`Owner::copied`].
 #[derive(Debug)]
-pub struct CopyResult(pub(crate) Result<Option<Counts>, EngineError>);
-
-/// The WAL's frame counts after a background checkpoint.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Counts {
-    pub(crate) frames: u32,
-    /// How many frames are in the database file.
-    pub(crate) copied: u32,
-}
+pub struct CopyResult(Result<bool, EngineError>);
 
 impl Copier {
-    pub(crate) fn new(shared: Arc<Shared>, hashes: UnsyncedHeader) -> Self {
-        Self { shared, hashes }
-    }
-
     /// Copies the frames, and blocks until the disk has them.
     pub fn run(self) -> CopyResult {
-        let copied = catch_unwind(AssertUnwindSafe(|| self.copy()));
+        let copied = catch_unwind(AssertUnwindSafe(|| {
+            self.hashes.sync()?;
+            fail_point!("engine-before-copy");
+            let is_whole = copy_frames(&self.shared)?;
+            fail_point!("engine-after-copy");
+            Ok(is_whole)
+        }));
         CopyResult(
             copied.unwrap_or_else(|_| Err(self.shared.poisoned_error("a panic beside the owner"))),
         )
     }
-
-    /// Runs the checkpoint. Returns `None` if it could not start, in which case nothing has changed.
-    fn copy(&self) -> Result<Option<Counts>, EngineError> {
-        let wal = Arc::new(Mutex::new(CopierWal {
-            inner: None,
-            known: Arc::clone(&self.shared.known),
-        }));
-        let connection = match self.connect(&wal) {
-            Ok(connection) => connection,
-            Err(code) => {
-                let (database, error) = (self.shared.id, code.name());
-                tracing::warn!(%database, error, "nothing is copied beside the owner");
-                return Ok(None);
-            }
-        };
-        self.hashes.sync()?;
-        fail_point!("engine-before-copy");
-        let (_, counts) = connection
-            .checkpoint(tidemark_libsql::SQLITE_CHECKPOINT_PASSIVE)
-            .map_err(|code| {
-                let damage = self
-                    .shared
-                    .known
-                    .error()
-                    .filter(|_| code.0 == Code::DAMAGED);
-                damage.unwrap_or_else(|| EngineError::of_code("copy the WAL", code))
-            })?;
-        fail_point!("engine-after-copy");
-        // SQLite syncs the file only in the checkpoint that copies the last frame.
-        let synced = match wal.lock() {
-            Ok(mut wal) => wal.inner().and_then(InnerWal::sync_file),
-            Err(_) => Err(Code(Code::INTERNAL)),
-        };
-        synced.map_err(|code| EngineError::of_code("sync the database file", code))?;
-        let frames = u32::try_from(counts.frames).ok();
-        let copied = u32::try_from(counts.backfilled).ok();
-        Ok(frames
-            .zip(copied)
-            .map(|(frames, copied)| Counts { frames, copied }))
-    }
-
-    /// Opens a connection, and runs a first transaction to open its WAL.
-    fn connect(&self, wal: &Arc<Mutex<CopierWal>>) -> Result<Connection, Code> {
-        let connection = self.shared.connect(Arc::clone(wal), Duration::ZERO)?;
-        connection.run_internal(c"PRAGMA user_version")?;
-        Ok(connection)
-    }
 }
 
-/// libSQL's own WAL, for checkpoints alone.
-#[derive(Debug)]
-struct CopierWal {
-    inner: Option<InnerWal>,
-    known: Arc<KnownHashes>,
+/// Copies as many frames as the readers allow. Returns whether those were all that the WAL had at the start.
+pub(super) fn copy_frames(shared: &Shared) -> Result<bool, EngineError> {
+    let wal = shared.wal();
+    let (end, copied, last) = (wal.end, wal.copied, wal.last_to_copy());
+    drop(wal);
+    let is_whole = last == end.key.frames();
+    if last > copied {
+        let mut frames = shared.files.newest_frames(copied + 1..=last);
+        frames.retain(|page, _| page.0 <= end.pages);
+        let pages_after = is_whole.then_some(end.pages);
+        shared.files.copy(&frames, pages_after, |page, image| {
+            shared.known.check_copied(page, image)
+        })?;
+        shared.wal().copied = last;
+    }
+    Ok(is_whole)
 }
 
-impl VirtualWal for CopierWal {
-    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
-        &mut self.inner
+impl Owner {
+    /// Frames of the WAL that the database file lacks.
+    pub fn frames_to_copy(&self) -> u32 {
+        let wal = self.shared.wal();
+        wal.end.key.frames() - wal.copied
     }
 
-    fn checkpoint(&mut self, call: CheckpointCall) -> Result<(), Code> {
-        let known = Arc::clone(&self.known);
-        call.run(self.inner()?, |page, image| known.check_copied(page, image))
+    /// Returns a copier to run on another thread, unless no frame is left to copy or a checkpoint would do nothing. Pass the result of
+    /// [`Copier::run`] to [`Owner::copied`]. Until then a checkpoint does nothing and reports `busy`.
+    pub fn copier(&mut self) -> Option<Copier> {
+        let is_free = self.poison.is_none() && !self.has_copier;
+        if !is_free || self.frames_to_copy() == 0 || !self.may_checkpoint() {
+            return None;
+        }
+        // Ignore a failure: the owner's own checkpoint retries this, and reports it.
+        let hashes = self.hash_file.before_checkpoint(self.wal_key).ok()?;
+        self.has_copier = true;
+        let shared = Arc::clone(&self.shared);
+        Some(Copier { shared, hashes })
+    }
+
+    /// Records a background checkpoint's result. Returns false if readers kept it from copying all frames.
+    pub fn copied(&mut self, copied: CopyResult) -> Result<bool, EngineError> {
+        self.has_copier = false;
+        let is_whole = copied.0.map_err(|error| self.copy_failed(error))?;
+        if self.poison.is_none() && self.frames_to_copy() == 0 {
+            // Store the hashes now, because the next write restarts the WAL even without a checkpoint.
+            self.store_hashes();
+        }
+        Ok(is_whole)
+    }
+
+    /// Poisons the owner, unless the copy only stopped before a damaged page. No write has failed then, and the WAL is still valid.
+    pub(super) fn copy_failed(&mut self, error: EngineError) -> EngineError {
+        match matches!(error, EngineError::Damaged { .. }) {
+            true => error,
+            false => self.poison(error),
+        }
     }
 }

@@ -7,7 +7,7 @@
 //! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and in
 //! the overlay until [`Owner::commit_transaction`] encodes them for replication. A crash before that leaves nothing behind.
 //!
-//! Any other write, apply or checkpoint rolls the open transaction back, because it needs that transaction's locks and may outdate
+//! Any other write, apply or checkpoint rolls the open transaction back, because it may outdate
 //! its snapshot. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
 
 use std::sync::Arc;
@@ -32,6 +32,7 @@ impl Owner {
     pub fn begin(&mut self, control: &Control) -> Result<(), ExecuteError> {
         self.roll_back_open()?;
         let base = self.prepare_write()?;
+        self.connect()?;
         let loaded = self.sql.load_schema();
         let begun = loaded.and_then(|()| self.sql.begin_write().map_err(RunError::Storage));
         if begun.is_err() {

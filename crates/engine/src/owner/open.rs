@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
 use crate::error::OpenError;
-use crate::ffi::{Code, InnerWal, VirtualWal, WalKey};
-use crate::files::WAL;
 use crate::files::genesis;
 use crate::files::hash::{PageHashes, page_hash};
 use crate::files::hash_file::HashFile;
+use crate::files::page_files::ALL_FRAMES;
 use crate::files::positions_journal::{self, Journal, OpenedJournal};
-use crate::files::wal_format::wal_bytes;
-use crate::owner::overlay::Overlay;
+use crate::files::wal_format::WalKey;
 use crate::state::shared::Shared;
 
 /// Hashing logs its progress this often.
@@ -21,44 +19,67 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The clock is read once in this many pages, which take some milliseconds.
 const CLOCK_CHECK_PAGES: u32 = 1024;
 
-pub(super) enum HashOutcome {
-    /// All page hashes, their WAL snapshot, and the hash file if they were loaded from it.
-    All(PageHashes, WalKey, Option<HashFile>),
-    /// The last commit claims more pages than the files can hold.
-    Absent { pages: u32, present: u32 },
-}
-
-/// Finds the hash of every page of the files' current content.
-pub(super) fn find_hashes(shared: &Shared, wal: &mut Overlay) -> Result<HashOutcome, Code> {
-    let inner = wal.inner()?;
-    inner.begin_read()?;
-    let hashed = hash_snapshot(shared, inner);
-    inner.end_read();
-    hashed
-}
-
-fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<HashOutcome, Code> {
-    let (pages, key) = (inner.snapshot_pages()?, inner.key());
-    // Every page but the lock page is in the database file or in the WAL. A damaged commit may claim any size, and hashing four
-    // billion absent pages would take hours.
-    let written = inner.file_pages()?.saturating_add(key.frames());
-    let present = written.saturating_add(1);
-    if pages > present {
-        return Ok(HashOutcome::Absent { pages, present });
+/// Returns the page count of the files' current content. Refuses files that cannot be a database.
+fn page_count(shared: &Shared) -> Result<u32, OpenError> {
+    let (files, end) = (&shared.files, shared.wal().end);
+    let refuse = |reason| {
+        let path = files.main.path().clone();
+        Err(OpenError::NotADatabase { path, reason })
+    };
+    let mut first = [0; PAGE_SIZE];
+    files.read(PageNo(1), None, &mut first)?;
+    // Magic, page size, WAL versions.
+    if first[..20] != genesis::PAGE[..20] {
+        return refuse(format!("its header is {:02x?}", &first[..20]));
     }
-    if let Some((file, hashes)) = stored_hashes(shared, inner, pages) {
+    let in_main = files.main_pages()?;
+    let (pages, claimed, present) = match end.key.frames() {
+        0 => {
+            // The header's page count is valid if the two change counters are equal.
+            let count = first[28..]
+                .first_chunk()
+                .filter(|_| first[24..28] == first[92..96]);
+            (
+                in_main,
+                count.map_or(1, |it| u32::from_be_bytes(*it)),
+                in_main,
+            )
+        }
+        // Every page but the lock page is in the database file or in the WAL. A damaged commit may claim any size, and hashing four
+        // billion absent pages would take hours.
+        frames => (
+            end.pages,
+            end.pages,
+            in_main.saturating_add(frames).saturating_add(1),
+        ),
+    };
+    if claimed > present {
+        return refuse(format!(
+            "it should have {claimed} pages, but with its log it has {present} at most"
+        ));
+    }
+    Ok(pages)
+}
+
+/// Finds the hash of every page of the files' current content. Also returns the hash file if they were loaded from it.
+pub(super) fn find_hashes(
+    shared: &Shared,
+    key: WalKey,
+) -> Result<(PageHashes, Option<HashFile>), OpenError> {
+    let pages = page_count(shared)?;
+    if let Some((file, hashes)) = stored_hashes(shared, key, pages) {
         tracing::debug!(database = %shared.id, pages, "the stored page hashes fit");
-        return Ok(HashOutcome::All(hashes, key, Some(file)));
+        return Ok((hashes, Some(file)));
     }
     let mut hashes = PageHashes::with_page_capacity(pages);
     let mut image = [0; PAGE_SIZE];
     let mut logged_at = Instant::now();
     for page in (1..=pages).map(PageNo) {
-        inner.read_page(page, &mut image)?;
+        shared.files.read_newest(page, &mut image)?;
         hashes.push(page_hash(page, &image));
         if page.0 % CLOCK_CHECK_PAGES == 0 && logged_at.elapsed() >= PROGRESS_INTERVAL {
             logged_at = Instant::now();
-            let (files, hashed) = (inner.path(), page.0);
+            let (files, hashed) = (shared.path.to_string(), page.0);
             tracing::info!(
                 files,
                 hashed,
@@ -67,27 +88,23 @@ fn hash_snapshot(shared: &Shared, inner: &mut InnerWal) -> Result<HashOutcome, C
             );
         }
     }
-    Ok(HashOutcome::All(hashes, key, None))
+    Ok((hashes, None))
 }
 
 /// Loads the stored hashes and updates them from the WAL's pages. Returns `None` unless they match a known position.
-fn stored_hashes(
-    shared: &Shared,
-    inner: &mut InnerWal,
-    pages: u32,
-) -> Option<(HashFile, PageHashes)> {
-    let (file, mut hashes) = HashFile::load(&shared.path, inner.key())?;
-    // Always rehash page 1, because SQLite has already cached it unchecked.
+fn stored_hashes(shared: &Shared, key: WalKey, pages: u32) -> Option<(HashFile, PageHashes)> {
+    let (file, mut hashes) = HashFile::load(&shared.path, key)?;
+    // Always rehash page 1, which nearly every write of another program changes.
     let mut to_read = BTreeSet::from([1]);
-    let wal = shared.path.join(WAL).open().ok()?;
-    for frames_before in 0..inner.key().frames() as usize {
-        let mut page = [0; 4];
-        wal.read_exact_at(&mut page, wal_bytes(frames_before) as u64)
-            .ok()?;
-        to_read.insert(u32::from_be_bytes(page));
-    }
+    to_read.extend(
+        shared
+            .files
+            .newest_frames(1..=ALL_FRAMES)
+            .keys()
+            .map(|page| page.0),
+    );
     // Also hash pages beyond the stored hashes or the file. They are in the WAL, unless the file was truncated or extended.
-    let common = hashes.page_count().min(inner.file_pages().ok()?);
+    let common = hashes.page_count().min(shared.files.main_pages().ok()?);
     to_read.extend((common..pages).map(|before| before + 1));
     hashes.resize(pages);
     let mut image = [0; PAGE_SIZE];
@@ -96,7 +113,7 @@ fn stored_hashes(
         .filter(|page| (1..=pages).contains(page))
         .map(PageNo)
     {
-        inner.read_page(page, &mut image).ok()?;
+        shared.files.read_newest(page, &mut image).ok()?;
         hashes.set(page, page_hash(page, &image));
     }
     let positions = positions_journal::read(&shared.path, shared.id);

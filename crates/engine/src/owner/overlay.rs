@@ -8,8 +8,7 @@
 //! 4. `dirty`: committed by Raft and applied, but still in memory.
 //! 5. The real WAL.
 //!
-//! The writing connection reads from all stages, newest first. Readers see only the last two. As only commits reach the real WAL,
-//! SQLite's bug with unchecksummed frames after a cache spill and `ROLLBACK TO` cannot occur.
+//! The writing connection reads from all stages, newest first. Readers see only the last two.
 //!
 //! Invariants:
 //!
@@ -23,16 +22,19 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::{io, mem};
 
-use tidemark_host::DiskPath;
 use tidemark_host::budget::{Pool, Reservation};
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, RECORD_BYTES_MAX};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
 
-use crate::ffi::{CheckpointCall, Code, InnerWal, PageList, VirtualWal, WalKey};
+use crate::error::EngineError;
+use crate::ffi::{Code, PageList, VirtualWal};
+use crate::files::page_files::ALL_FRAMES;
 use crate::files::spill::Spill;
+use crate::files::wal_format::WalEnd;
 use crate::sabotage;
 use crate::state::dirty_pages::DirtyPages;
-use crate::state::known_hashes::{KnownHashes, Version};
+use crate::state::known_hashes::Version;
+use crate::state::shared::Shared;
 
 /// A flag in the frame numbers given to SQLite: the page is in the overlay. Any other page gets its page number as its frame number.
 /// SQLite thus reads every page through this WAL, which can verify its hash.
@@ -64,13 +66,9 @@ struct PageLocation {
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    /// Where large transactions are kept.
-    directory: DiskPath,
+    shared: Arc<Shared>,
     /// The limit on a transaction record's page bytes.
     pages_bytes_max: usize,
-    inner: Option<InnerWal>,
-    /// `None` until the files were hashed.
-    known: Option<Arc<KnownHashes>>,
     dirty: DirtyPages,
     /// Transactions that were executed but not yet applied, oldest first.
     pending: VecDeque<Transaction>,
@@ -96,13 +94,11 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
-    /// Large transactions spill to a file in `directory`. Those above `record_bytes_max` are refused.
-    pub(crate) fn new(directory: DiskPath, record_bytes_max: usize, memory: Reservation) -> Self {
+    /// Large transactions spill to a file in the database's directory. Those above `record_bytes_max` are refused.
+    pub(crate) fn new(shared: Arc<Shared>, record_bytes_max: usize, memory: Reservation) -> Self {
         Self {
-            directory,
+            shared,
             pages_bytes_max: pages_bytes_max(record_bytes_max),
-            inner: None,
-            known: None,
             dirty: DirtyPages::default(),
             pending: VecDeque::new(),
             first_serial: 0,
@@ -119,33 +115,35 @@ impl Overlay {
         }
     }
 
-    /// Verifies every page that is read from now on against these hashes.
-    pub(crate) fn verify_with(&mut self, known: Arc<KnownHashes>) {
-        self.known = Some(known);
-        // Drop SQLite's page cache, whose pages were not verified.
-        self.stale = true;
-    }
-
-    /// Reads an applied page, within a read transaction.
-    pub(crate) fn read_page(&mut self, page: PageNo, into: &mut [u8]) -> Result<(), Code> {
+    /// Reads an applied page.
+    pub(crate) fn read_page(
+        &self,
+        page: PageNo,
+        into: &mut [u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
         if self.dirty.read(page, into) {
             return Ok(());
         }
-        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
-        match &self.known {
-            Some(known) => known.read_page(inner, Version::NEWEST, page, into),
-            None => inner.read_page(page, into.try_into().map_err(|_| Code(Code::NOTADB))?),
-        }
+        let newest = (Version::NEWEST, ALL_FRAMES);
+        self.shared
+            .known
+            .read_page(&self.shared.files, newest, page, into)
     }
 
-    /// Reads applied pages into one buffer, outside of a transaction.
-    pub(crate) fn applied_pages(&mut self, pages: &[PageNo]) -> Result<Vec<u8>, Code> {
+    /// Reads applied pages into one buffer.
+    pub(crate) fn applied_pages(&self, pages: &[PageNo]) -> Result<Vec<u8>, EngineError> {
         let mut images = vec![0; pages.len() * PAGE_SIZE];
-        self.stale |= self.inner()?.begin_read()?;
-        let mut wanted = pages.iter().zip(images.chunks_mut(PAGE_SIZE));
-        let read = wanted.try_for_each(|(page, into)| self.read_page(*page, into));
-        self.inner()?.end_read();
-        read.map(|()| images)
+        let mut wanted = pages.iter().zip(images.as_chunks_mut().0);
+        wanted.try_for_each(|(page, into)| self.read_page(*page, into))?;
+        Ok(images)
+    }
+
+    /// Frees the buffers that earlier transactions have left.
+    pub(crate) fn shrink(&mut self) {
+        self.pending.shrink_to_fit();
+        self.latest.shrink_to_fit();
+        self.written.shrink_to_fit();
+        self.superseded.shrink_to_fit();
     }
 
     /// Sets the size limit of later records.
@@ -272,7 +270,7 @@ impl Overlay {
         &mut self,
         transactions: &[Transaction],
         pages_after: u32,
-    ) -> Result<WalKey, Code> {
+    ) -> Result<WalEnd, EngineError> {
         let dirty = mem::take(&mut self.dirty);
         let pages: Vec<(PageNo, &[u8; PAGE_SIZE])> = if let [only] = transactions
             && dirty.is_empty()
@@ -290,16 +288,11 @@ impl Overlay {
             pages.sort_unstable_by_key(|(page, _)| *page);
             pages
         };
-        let inner = self.inner.as_mut().ok_or(Code(Code::MISUSE))?;
-        // Only the owner writes, so the content cannot have changed.
-        inner.begin_read()?;
-        let written = inner.begin_write().and_then(|()| {
-            let written = write_frames(inner, &pages, pages_after);
-            inner.end_write();
-            written
-        });
-        inner.end_read();
-        written.map(|()| inner.key())
+        let end = self.shared.wal().try_start_over();
+        if sabotage::keeps_old_pages() {
+            return sabotage::write_old_pages(&self.shared.files, end, &pages, pages_after);
+        }
+        self.shared.files.append(end, &pages, pages_after)
     }
 
     fn refuse(&mut self, bytes: usize) -> Code {
@@ -335,7 +328,7 @@ impl Overlay {
         commit: bool,
     ) -> Result<(), Code> {
         if current.is_in_memory() && !self.reserve_memory(current.byte_count()) {
-            let file = Spill::new(&self.directory);
+            let file = Spill::new(&self.shared.path);
             let moved = file.and_then(|file| current.keep_in(Box::new(file)));
             moved.map_err(|error| spill_error(&error))?;
         }
@@ -380,27 +373,9 @@ fn spill_error(error: &io::Error) -> Code {
     Code(if is_full { Code::FULL } else { Code::IOERR })
 }
 
-fn write_frames(
-    inner: &mut InnerWal,
-    pages: &[(PageNo, &[u8; PAGE_SIZE])],
-    pages_after: u32,
-) -> Result<(), Code> {
-    if sabotage::keeps_old_pages() {
-        return sabotage::write_old_pages(inner, pages, pages_after);
-    }
-    inner.write_commit(pages, pages_after)
-}
-
 impl VirtualWal for Overlay {
-    const ALWAYS_EXISTS: bool = true;
-
-    fn inner_slot(&mut self) -> &mut Option<InnerWal> {
-        &mut self.inner
-    }
-
     fn begin_read(&mut self) -> Result<bool, Code> {
-        let changed = self.inner()?.begin_read()?;
-        Ok(mem::take(&mut self.stale) || changed)
+        Ok(mem::take(&mut self.stale))
     }
 
     /// Also drops the running transaction's pages. SQLite skips `undo` after a failed cache spill, and the pages would otherwise leak
@@ -408,25 +383,24 @@ impl VirtualWal for Overlay {
     fn end_read(&mut self) {
         self.clear_current();
         self.release_memory();
-        if let Ok(inner) = self.inner() {
-            inner.end_read();
-        }
     }
 
-    fn find_frame(&mut self, page: PageNo) -> Result<u32, Code> {
+    fn find_frame(&mut self, page: PageNo) -> u32 {
         if let Some(index) = self.written.get(&page) {
             let index = u32::try_from(*index).expect("bounded by current_bytes_max");
-            return Ok(OVERLAY | CURRENT | index);
+            return OVERLAY | CURRENT | index;
         }
         if self.latest.contains_key(&page) {
-            return Ok(OVERLAY | page.0);
+            return OVERLAY | page.0;
         }
-        Ok(page.0)
+        page.0
     }
 
-    fn read_frame(&mut self, frame: u32, into: &mut [u8]) -> Result<(), Code> {
+    fn read_frame(&mut self, frame: u32, into: &mut [u8; PAGE_SIZE]) -> Result<(), Code> {
         if frame & OVERLAY == 0 {
-            return self.read_page(PageNo(frame), into);
+            return self
+                .read_page(PageNo(frame), into)
+                .map_err(EngineError::into_read_code);
         }
         let image = if frame & CURRENT != 0 {
             let index = (frame & !(OVERLAY | CURRENT)) as usize;
@@ -443,22 +417,19 @@ impl VirtualWal for Overlay {
             })
         };
         // SQLite passes what `find_frame` has just returned, so a miss is our bug.
-        let image = image.ok_or(Code(Code::INTERNAL))?;
-        let length = into.len().min(PAGE_SIZE);
-        into[..length].copy_from_slice(&image[..length]);
+        *into = *image.ok_or(Code(Code::INTERNAL))?;
         Ok(())
     }
 
     fn pages(&mut self) -> u32 {
-        match (self.pending.back(), &self.known) {
-            (Some(tip), _) => tip.header().pages_after,
-            (None, Some(known)) => known.read().newest.page_count(),
-            (None, None) => self.inner().map_or(0, InnerWal::pages),
+        match self.pending.back() {
+            Some(tip) => tip.header().pages_after,
+            None => self.shared.known.read().newest.page_count(),
         }
     }
 
     fn begin_write(&mut self) -> Result<(), Code> {
-        self.inner()?.begin_write()
+        Ok(())
     }
 
     fn frames(&mut self, pages: PageList<'_>, pages_after: u32, commit: bool) -> Result<(), Code> {
@@ -507,11 +478,6 @@ impl VirtualWal for Overlay {
         }
         self.savepoint_len = self.savepoint_len.min(mark);
         Ok(())
-    }
-
-    fn checkpoint(&mut self, call: CheckpointCall) -> Result<(), Code> {
-        let known = self.known.clone().ok_or(Code(Code::MISUSE))?;
-        call.run(self.inner()?, |page, image| known.check_copied(page, image))
     }
 }
 

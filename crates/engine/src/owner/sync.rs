@@ -1,4 +1,4 @@
-//! Makes applied transactions durable by syncing the WAL, for when long reads block a checkpoint.
+//! Makes applied transactions durable by syncing the WAL, for when long reads block a checkpoint, or it would cost too much.
 //!
 //! Once the WAL, the positions journal and their directory are synced, recovery no longer needs the Raft log up to that position:
 //!
@@ -8,12 +8,15 @@
 //!
 //! A corrupt frame makes WAL recovery stop early. So after reopening, the caller must check that the synced position was reached.
 
+use std::io::ErrorKind;
+
+use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::Position;
 
 use super::Owner;
 use crate::error::EngineError;
-use crate::ffi::write_back;
-use crate::files::{POSITIONS, WAL, at};
+use crate::ffi::{check_file_system, end_write_back, write_back};
+use crate::files::{POSITIONS, WAL, at, sync_directory};
 
 impl Owner {
     /// Syncs the WAL, and returns the applied position, which now survives a power loss. A database that is damaged or has no known
@@ -27,12 +30,49 @@ impl Owner {
         self.write_dirty_pages()?;
         let directory = self.shared.path.clone();
         for path in [directory.join(WAL), directory.join(POSITIONS), directory] {
-            // SQLite locks none of these, so closing them releases no lock.
+            // None of these is locked, so closing them releases no lock.
             let file = path.open().map_err(at("open", &path))?;
             if let Err(error) = write_back(&file).and_then(|()| file.sync_all()) {
                 return Err(self.poison(at("sync", &path)(error)));
             }
         }
+        self.shared
+            .files
+            .sync_names()
+            .map_err(|error| self.poison(error))?;
         Ok(applied)
     }
+}
+
+/// Does what [`Owner::sync_wal`] does for many databases in `root`, open or closed, whose dirty pages were written. It skips files that
+/// were deleted or replaced since. After a failure the node must end, because the kernel may have dropped the data.
+///
+/// `handle` is a handle of `root` that was opened before the files were written.
+pub fn sync_wals(
+    root: &DiskPath,
+    handle: &DiskFile,
+    directories: &[DiskPath],
+) -> Result<(), EngineError> {
+    let is_synced = root
+        .disk()
+        .try_sync_file_system(root)
+        .map_err(at("sync", root))?;
+    check_file_system(handle).map_err(at("sync", root))?;
+    for directory in directories {
+        let files = [directory.join(WAL), directory.join(POSITIONS)];
+        for path in files.iter().chain((!is_synced).then_some(directory)) {
+            let synced = path.open().and_then(|file| match is_synced {
+                // Before Linux 5.8, only the file itself reports a failed write.
+                true => end_write_back(&file, 0..0).or_else(|error| {
+                    match error.kind() == ErrorKind::Unsupported {
+                        true => file.sync_all(),
+                        false => Err(error),
+                    }
+                }),
+                false => file.sync_all(),
+            });
+            if_exists(synced).map_err(at("sync", path))?;
+        }
+    }
+    sync_directory(root)
 }

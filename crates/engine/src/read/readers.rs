@@ -1,8 +1,8 @@
-//! The pool of reader connections.
+//! A database's private reader connections.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 use tidemark_protocol::Position;
@@ -10,8 +10,8 @@ use tidemark_protocol::Position;
 use crate::error::EngineError;
 use crate::options::Options;
 use crate::read::reader_wal::ReaderWal;
+use crate::sql::Sql;
 use crate::sql::run_control::Control;
-use crate::sql::{Sql, engine_error};
 use crate::state::idle::LastUse;
 use crate::state::shared::{Shared, SnapshotInfo};
 
@@ -24,21 +24,8 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn open(shared: &Arc<Shared>) -> Result<Self, EngineError> {
-        // Connecting reads page 1. If that is damaged, report the damage instead of SQLite's error.
-        Self::connect(shared).map_err(|error| shared.known.error().unwrap_or(error))
-    }
-
-    fn connect(shared: &Arc<Shared>) -> Result<Self, EngineError> {
-        let options = &shared.options;
         let wal = Arc::new(std::sync::Mutex::new(ReaderWal::new(shared.clone())));
-        // A reader waits for a lock only at its first read, while the WAL is recovered.
-        let connection = shared
-            .connect(wal.clone(), Duration::from_secs(1))
-            .map_err(|code| EngineError::of_code("open a reader", code))?;
-        let mut sql = Sql::new(connection, options.statements_cached, options.cache_kib);
-        // The first transaction opens the WAL. This statement needs no schema.
-        let read = sql.connection().run_internal(c"PRAGMA user_version");
-        read.map_err(|code| engine_error(sql.connection(), code, "open a reader"))?;
+        let mut sql = shared.connect(wal.clone())?;
         sql.set_read_only()?;
         Ok(Self { sql, wal })
     }

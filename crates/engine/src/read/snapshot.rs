@@ -1,55 +1,50 @@
 //! The raw pages of one committed state.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
+use tidemark_rows::{Pages, SchemaRow, schema_rows};
 
 use crate::error::EngineError;
-use crate::ffi::{Code, Step};
+use crate::ffi::Code;
 use crate::files::hash::page_hash;
-use crate::read::readers::Reader;
-use crate::sql::engine_error;
+use crate::state::dirty_pages::DirtyPages;
 use crate::state::shared::{Shared, SnapshotInfo};
 
 /// Where the header says that the database has had corrected results. `stored-function-results.patch` sets this bit.
 pub(crate) const ONCE_CORRECTED_BYTE: usize = 74;
 pub(crate) const ONCE_CORRECTED_BIT: u8 = 0x80;
 
-/// Reads the raw pages of one applied state, in a read transaction on its own connection. The owner keeps writing, but the WAL
-/// cannot start over while a snapshot lives.
+/// Reads the raw pages of one applied state. The owner keeps writing, but the WAL cannot start over while a snapshot lives.
 #[derive(Debug)]
 pub struct Snapshot {
-    reader: Reader,
     snapshot_info: SnapshotInfo,
+    dirty: DirtyPages,
+    /// See [`crate::state::wal_readers`].
+    read_mark: u32,
     shared: Arc<Shared>,
 }
 
 impl Snapshot {
     pub(crate) fn take(shared: &Arc<Shared>) -> Result<Self, EngineError> {
-        let unidentified = || EngineError::Unidentified {
-            database: shared.id,
+        let Some((snapshot_info, dirty, read_mark)) = shared.begin_read() else {
+            return Err(EngineError::Unidentified {
+                database: shared.id,
+            });
         };
-        shared.position().ok_or_else(unidentified)?;
-        let mut reader = Reader::open(shared)?;
-        if let Ok(mut wal) = reader.wal.lock() {
-            wal.ignore_branch_view();
-        }
-        reader.sql.begin_read()?;
-        // The transaction takes its snapshot with the first statement.
-        reader
-            .sql
-            .connection()
-            .run_internal(c"PRAGMA user_version")
-            .map_err(|code| {
-                let error = engine_error(reader.sql.connection(), code, "take a snapshot");
-                shared.known.error().unwrap_or(error)
-            })?;
-        let snapshot_info = reader.snapshot_info().ok_or_else(unidentified)?;
         Ok(Self {
-            reader,
             snapshot_info,
-            shared: shared.clone(),
+            dirty,
+            read_mark,
+            shared: Arc::clone(shared),
         })
+    }
+
+    pub(crate) fn info(&self) -> SnapshotInfo {
+        self.snapshot_info
     }
 
     pub fn position(&self) -> Position {
@@ -62,8 +57,7 @@ impl Snapshot {
 
     /// Reads a page, and verifies its hash. SQLite's lock-byte page is returned unverified.
     pub fn page(&mut self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
-        let read = self.read(page, into);
-        read.map_err(|code| self.shared.known.error().unwrap_or_else(|| failed(code)))
+        self.read(page, into)
     }
 
     /// Whether the database stores corrected results of SQL functions, or did so in a state that a restore may bring back. A release
@@ -81,8 +75,8 @@ impl Snapshot {
         into: &mut [u8; PAGE_SIZE],
     ) -> Result<(), EngineError> {
         match self.read(page, into) {
-            Ok(()) | Err(Code(Code::DAMAGED)) => Ok(()),
-            Err(code) => Err(failed(code)),
+            Err(EngineError::Damaged { .. }) => Ok(()),
+            read => read,
         }
     }
 
@@ -92,18 +86,19 @@ impl Snapshot {
         self.shared.known.all_at(version, pages)
     }
 
-    /// Lists the pages of `sqlite_schema`. Returns `None` if they are damaged, if memory is short, or if a table hides SQLite's `dbstat`.
-    pub(crate) fn schema_pages(&mut self) -> Option<Vec<PageNo>> {
-        self.reader.sql.load_schema().ok()?;
-        let connection = self.reader.sql.connection();
-        let sql = c"SELECT pageno FROM dbstat('main') WHERE name = 'sqlite_schema'";
-        let mut rows = connection.prepare_internal(sql).ok()?;
-        let mut pages = Vec::new();
-        while let Step::Row = connection.internally(|| rows.step()).ok()? {
-            let page = u32::try_from(rows.integer(0)).ok();
-            pages.push(PageNo(page.filter(|page| *page > 0)?));
-        }
-        pages.contains(&PageNo(1)).then_some(pages)
+    /// Visits the rows of `sqlite_schema`, and returns its pages in order. Returns `None` if they are damaged, or more than `pages_max`.
+    pub(crate) fn read_schema(
+        &self,
+        pages_max: usize,
+        visit: &mut dyn FnMut(&SchemaRow<'_>),
+    ) -> Option<Vec<PageNo>> {
+        let pages = ListedPages {
+            snapshot: self,
+            pages_max,
+            read: RefCell::default(),
+        };
+        schema_rows(&pages, visit).ok()?;
+        Some(pages.read.into_inner().into_iter().collect())
     }
 
     /// Reads and hashes every page, page 1 first.
@@ -126,15 +121,47 @@ impl Snapshot {
         ))
     }
 
-    fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), Code> {
+    pub(crate) fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {
         if page.0 == 0 || page.0 > self.snapshot_info.pages {
-            return Err(Code(Code::MISUSE));
+            return Err(EngineError::of_code(
+                "read a page of a snapshot",
+                Code(Code::MISUSE),
+            ));
         }
-        let wal = self.reader.wal.lock();
-        wal.map_err(|_| Code(Code::INTERNAL))?.read_page(page, into)
+        if self.dirty.read(page, into) {
+            return Ok(());
+        }
+        let at = (self.snapshot_info.version, self.read_mark);
+        self.shared
+            .known
+            .read_page(&self.shared.files, at, page, into)
     }
 }
 
-fn failed(code: Code) -> EngineError {
-    EngineError::of_code("read a page of a snapshot", code)
+impl Drop for Snapshot {
+    fn drop(&mut self) {
+        self.shared.wal().end_read(self.read_mark);
+    }
+}
+
+/// Lists the pages that are read from a snapshot.
+struct ListedPages<'s> {
+    snapshot: &'s Snapshot,
+    pages_max: usize,
+    read: RefCell<BTreeSet<PageNo>>,
+}
+
+impl Pages for ListedPages<'_> {
+    fn page_count(&self) -> u32 {
+        self.snapshot.page_count()
+    }
+
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        let mut read = self.read.borrow_mut();
+        read.insert(page);
+        if read.len() > self.pages_max {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.snapshot.read(page, into).map_err(io::Error::other)
+    }
 }

@@ -11,7 +11,7 @@
 //! | [`statement_facts`] | What does the engine have to know in order to run it? |
 //! | [`refusal`] | Which error does the client get? |
 //!
-//! The authorizer refuses what would reach beyond the database or outlast a request on a shared connection: attached databases,
+//! The authorizer refuses what would reach beyond the database or outlast a request on its connection: attached databases,
 //! transaction control, and functions that handle code or addresses.
 
 mod functions;

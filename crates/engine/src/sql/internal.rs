@@ -39,7 +39,11 @@ impl Sql {
     /// Rolls back whatever is open. An open transaction that cannot be rolled back is fatal.
     pub(crate) fn roll_back(&mut self) -> Result<(), EngineError> {
         if self.connection.is_autocommit() {
-            return Ok(()); // SQLite did so itself
+            // SQLite did so itself. If FTS5 was reading at that moment, the snapshot remains until another transaction ends.
+            if !self.connection.has_snapshot() {
+                return Ok(());
+            }
+            self.begin_read()?;
         }
         let cached = &mut self.rollback;
         run_cached(&self.connection, cached, c"ROLLBACK", "roll back")
@@ -47,6 +51,9 @@ impl Sql {
 
     /// Returns the database's page count, including this connection's uncommitted changes.
     pub(crate) fn page_count(&mut self) -> Result<u32, EngineError> {
+        if let Some(pages) = self.connection.page_count() {
+            return Ok(pages);
+        }
         let cached = &mut self.page_count;
         let pages = integer(
             &self.connection,

@@ -265,6 +265,7 @@ impl Sql {
             None => writes_header,
         };
         if schema_changed {
+            self.has_changed_schema = true;
             // The facts of cached statements describe the old triggers and views.
             self.cached.clear();
         }

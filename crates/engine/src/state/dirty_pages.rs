@@ -49,12 +49,11 @@ impl DirtyPages {
     }
 
     /// Copies a page if it is dirty, and returns whether it is.
-    pub(crate) fn read(&self, page: PageNo, into: &mut [u8]) -> bool {
-        let image = self.0.get(&page).filter(|_| into.len() == PAGE_SIZE);
-        image.is_some_and(|image| {
-            into.copy_from_slice(&*image.bytes);
-            true
-        })
+    pub(crate) fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> bool {
+        self.0
+            .get(&page)
+            .map(|image| *into = *image.bytes)
+            .is_some()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PageNo, &[u8; PAGE_SIZE])> {

@@ -9,6 +9,8 @@ use crate::Database;
 
 /// One scan closes at most this many databases. Each may sync several files, and the next scan waits for that.
 const CLOSES_PER_SCAN_MAX: usize = 1024;
+/// A database with this many reads or writes between two scans is busy.
+const BUSY_REQUESTS: u64 = 32;
 
 /// The rule for closing idle databases. Time is counted in scans, which are the calls of [`IdleRule::pick`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,27 +46,38 @@ impl IdleRule {
 
 /// The time when the owner's connection, or one of the readers, was last used.
 #[derive(Debug, Default)]
-pub(crate) struct LastUse(
+pub(crate) struct LastUse {
     /// The number of the first idle scan after the last use, or 0 if no connection is open.
-    AtomicU64,
-);
+    scan: AtomicU64,
+    /// The number of requests that found no connection since the scan `counted_since`.
+    requests: AtomicU64,
+    counted_since: AtomicU64,
+}
 
 impl LastUse {
     #[inline]
     pub(crate) fn note(&self, budget: &Budget) {
         let next = budget.scans() + 1;
         // The value rarely changes. Without a store, other cores keep their cache line.
-        if self.0.load(Relaxed) != next {
-            self.0.store(next, Relaxed);
+        if self.scan.load(Relaxed) != next {
+            self.scan.store(next, Relaxed);
         }
     }
 
     pub(crate) fn clear(&self) {
-        self.0.store(0, Relaxed);
+        self.scan.store(0, Relaxed);
     }
 
-    fn get(&self) -> Option<u64> {
-        Some(self.0.load(Relaxed)).filter(|scan| *scan > 0)
+    /// Counts a request that found no connection. Returns whether there were many since the last scan.
+    pub(crate) fn count_and_check_busy(&self, budget: &Budget) -> bool {
+        if self.counted_since.swap(budget.scans(), Relaxed) != budget.scans() {
+            self.requests.store(0, Relaxed);
+        }
+        self.requests.fetch_add(1, Relaxed) >= BUSY_REQUESTS
+    }
+
+    pub(crate) fn get(&self) -> Option<u64> {
+        Some(self.scan.load(Relaxed)).filter(|scan| *scan > 0)
     }
 }
 
@@ -72,6 +85,13 @@ impl LastUse {
 /// connections are closed here. Returns the databases whose writing connection the caller should
 /// [disconnect](crate::Owner::disconnect).
 pub fn close_idle_connections<T>(scan: Scan, open: &[(Arc<Database>, T)]) -> Vec<&T> {
+    if let Some((database, _)) = open.first() {
+        database
+            .shared()
+            .options
+            .connections
+            .close_unused(scan.number);
+    }
     let mut connections = Vec::new();
     for one in open {
         connections.extend(one.0.shared().owner_use.get().map(|at| (at, true, one)));
@@ -84,7 +104,7 @@ pub fn close_idle_connections<T>(scan: Scan, open: &[(Arc<Database>, T)]) -> Vec
         match (used_at < scan.number, is_owner) {
             (false, _) => break,
             (true, true) => owners.push(key),
-            (true, false) => database.readers.close_idle(),
+            (true, false) => database.close_idle_readers(),
         }
     }
     owners

@@ -29,9 +29,9 @@ use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo};
 
 use crate::error::EngineError;
-use crate::ffi::{Code, InnerWal};
-use crate::files::HASHES;
 use crate::files::hash::{Change, PageHashes, page_hash};
+use crate::files::page_files::PageFiles;
+use crate::files::{HASHES, MAIN, WAL};
 use crate::sabotage;
 
 /// The most hashes updated per lock acquisition, so that readers on Tokio workers are blocked only briefly.
@@ -150,37 +150,30 @@ impl KnownHashes {
         drop(dropped);
     }
 
-    /// Reads a page through a connection whose snapshot is at `version`, and fails unless it has its known hash.
+    /// Reads a page from the first `frames` of the WAL or from the database file, and fails unless it has its hash at `version`.
     pub(crate) fn read_page(
         &self,
-        wal: &mut InnerWal,
-        version: Version,
+        files: &PageFiles,
+        (version, frames): (Version, u32),
         page: PageNo,
-        into: &mut [u8],
-    ) -> Result<(), Code> {
-        // SQLite reads the page size directly from the file's header, so another buffer size means a corrupt header.
-        let Ok(into) = <&mut [u8; PAGE_SIZE]>::try_from(into) else {
-            return Err(self.mark_damaged("the header of main.db names another page size"));
-        };
-        match wal.read_page(page, into) {
-            Err(Code(Code::SHORT_READ | Code::CORRUPT)) => {
-                return Err(self.mark_damaged(&format!("page {page} is missing from main.db-wal")));
-            }
-            read => read?,
-        }
+        into: &mut [u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
+        let frame = files.find_frame(page, frames);
+        files.read(page, frame, into)?;
         let (expected, hash) = (self.read().hash_at(version, page), page_hash(page, into));
         if expected == hash || expected == NO_PAGE || sabotage::keeps_old_pages() {
             return Ok(());
         }
-        let file = match wal.find_frame(page)? {
-            0 => "main.db",
-            _ => "main.db-wal",
-        };
+        let file = frame.map_or(MAIN, |_| WAL);
         Err(self.report_mismatch(page, file, hash, expected))
     }
 
     /// Fails unless a checkpoint may write this page to the database file.
-    pub(crate) fn check_copied(&self, page: PageNo, image: &[u8; PAGE_SIZE]) -> Result<(), Code> {
+    pub(crate) fn check_copied(
+        &self,
+        page: PageNo,
+        image: &[u8; PAGE_SIZE],
+    ) -> Result<(), EngineError> {
         let hash = page_hash(page, image);
         let table = self.read();
         let newest = table.newest.get(page);
@@ -192,7 +185,7 @@ impl KnownHashes {
         {
             return Ok(());
         }
-        Err(self.report_mismatch(page, "main.db-wal", hash, newest))
+        Err(self.report_mismatch(page, WAL, hash, newest))
     }
 
     /// Describes the first damage that was found.
@@ -208,20 +201,20 @@ impl KnownHashes {
         })
     }
 
-    /// Marks the database as damaged. Returns the code that fails SQLite's call.
+    /// Marks the database as damaged.
     #[cold]
-    pub(crate) fn mark_damaged(&self, cause: &str) -> Code {
+    pub(crate) fn mark_damaged(&self, cause: &str) -> EngineError {
         if self.damage.set(cause.to_owned()).is_ok() {
             let (database, directory) = (self.database, self.directory.display());
             tracing::error!(%database, %directory, cause, "the files of a database are damaged");
             // Without the hash file, the next open rehashes and sees the damage. If removal fails, a read finds it again.
             let _ = self.directory.join(HASHES).remove_file();
         }
-        Code(Code::DAMAGED)
+        self.error().expect("it was just set")
     }
 
     #[cold]
-    fn report_mismatch(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> Code {
+    fn report_mismatch(&self, page: PageNo, file: &str, hash: u64, expected: u64) -> EngineError {
         self.mark_damaged(&format!(
             "page {page} in {file} has hash {hash:016x}, expected {expected:016x}"
         ))

@@ -1,51 +1,39 @@
-//! The state shared by a database's writing connection (the owner) and its readers.
+//! The state shared by a database's owner and its readers.
 //!
-//! Each read must report the exact position of its snapshot, but SQLite identifies a snapshot only by a [`WalKey`]: the WAL's salt
-//! and last frame. So after each write the owner publishes the new key with its position, and readers look their key up. It can be
-//! missing in three cases:
-//!
-//! - The key is too new, as frames become visible just before it is published. The owner flags that window ([`Shared::begin_wal_change`]), and
-//!   the reader waits until the key is published. It never waits out a following checkpoint, because Raft shares its thread.
-//! - The key is too old, as only the last [`SNAPSHOTS_KEPT`] are kept. The reader takes a new snapshot.
-//! - The WAL has just restarted with a new salt, and is still empty. The reader uses the previous WAL's last position.
-//!
-//! A write that only adds [dirty pages](crate::state::dirty_pages) in memory keeps the key, and updates its position. Once those
-//! pages are flushed, that key counts as too old. A checkpoint changes the key only if it truncates the WAL, and then publishes it
-//! like a write.
+//! After each apply, the owner publishes the new position together with the end of the WAL and the [dirty
+//! pages](crate::state::dirty_pages). A snapshot takes all three under one lock, so it knows its exact position and never waits for I/O.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tidemark_host::DiskPath;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::{LocalId, Position, Seq};
 
 use crate::error::{EngineError, ReadError};
-use crate::ffi::{Code, Connection, Setup, VirtualWal, WalKey};
-use crate::files;
+use crate::ffi::{AnyWal, Connection};
+use crate::files::hash::Change;
 use crate::files::open_directory::OpenDirectory;
-use crate::files::sqlite_files::SqliteFiles;
+use crate::files::page_files::PageFiles;
+use crate::files::wal_format::WalEnd;
 use crate::options::Options;
 use crate::read::branch_view::BranchView;
+use crate::sql::Sql;
+use crate::state::connection_pool::KnownSchema;
 use crate::state::dirty_pages::DirtyPages;
 use crate::state::idle::LastUse;
 use crate::state::known_hashes::{KnownHashes, Version};
 use crate::state::listeners::Listeners;
-
-const SNAPSHOTS_KEPT: usize = 64;
+use crate::state::wal_readers::WalReaders;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) id: LocalId,
     pub(crate) path: DiskPath,
     pub(crate) options: Options,
-    pub(crate) known: Arc<KnownHashes>,
+    pub(crate) known: KnownHashes,
     visible: Mutex<VisibleState>,
-    /// Signalled when the owner records a snapshot or ends its change of the WAL.
-    recorded: Condvar,
-    pub(crate) files: Arc<SqliteFiles>,
+    pub(crate) files: PageFiles,
     pub(crate) listeners: OnceLock<Arc<Listeners>>,
     /// Held for a whole apply, including the lookup of listeners, so that a new listener can wait for a running apply.
     pub(crate) applying: Mutex<()>,
@@ -62,66 +50,60 @@ pub(crate) struct SnapshotInfo {
     pub(crate) version: Version,
 }
 
+/// The applied state.
 #[derive(Debug, Default)]
 struct VisibleState {
-    /// The applied position, or `None` while the files match no known position.
+    /// `None` while the files match no known position.
     position: Option<Position>,
-    /// The page count of the applied state.
     pages: u32,
-    /// Recent WAL snapshots, newest last. An entry keeps only its key once its dirty pages have been released.
-    snapshots: VecDeque<(WalKey, Option<SnapshotInfo>)>,
-    /// The dirty pages of the newest snapshot.
+    version: Version,
+    wal: WalReaders,
     dirty: DirtyPages,
-    /// The owner is changing the WAL, so the newest snapshot may be missing from `snapshots`.
-    changing_wal: bool,
-    /// Counts the calls of `record`.
-    records: u64,
-    /// The number of readers that wait for the next call of `record`.
-    waiting: usize,
+    /// `None` until a request needs it, and again after a write to one of its pages.
+    schema: Option<Arc<KnownSchema>>,
     branch_view: Option<BranchView>,
 }
 
-/// A guard that marks the WAL as being changed, until it is dropped.
-#[derive(Debug)]
-pub(crate) struct WalChangeGuard<'s>(&'s Shared);
-
 impl Shared {
-    pub(crate) fn new(
+    pub(crate) fn open(
         id: LocalId,
         path: DiskPath,
         options: Options,
         directory: OpenDirectory,
-    ) -> Self {
-        Self {
+    ) -> Result<Self, EngineError> {
+        let (files, end) = PageFiles::open(&path, &options.budget)?;
+        let mut visible = VisibleState::default();
+        visible.wal.end = end;
+        Ok(Self {
             id,
-            known: Arc::new(KnownHashes::new(id, path.clone())),
-            files: SqliteFiles::within(files::main_path(&path), Arc::clone(&options.budget)),
+            known: KnownHashes::new(id, path.clone()),
+            files,
             path,
             options,
-            visible: Mutex::default(),
-            recorded: Condvar::new(),
+            visible: Mutex::new(visible),
             listeners: OnceLock::new(),
             applying: Mutex::default(),
             owner_use: LastUse::default(),
             _directory: directory,
-        }
+        })
     }
 
-    /// Opens a connection to the database's files through `wal`.
-    pub(crate) fn connect<W: VirtualWal>(
-        &self,
-        wal: Arc<std::sync::Mutex<W>>,
-        busy_timeout: Duration,
-    ) -> Result<Connection, Code> {
-        let setup = Setup {
-            files: Some(&self.files),
-            limits: &self.options.limits,
-            busy_timeout,
-        };
-        let connection = Connection::open(&self.files.main, wal, &setup)?;
-        let (budget, patterns) = (&self.options.budget, &self.options.patterns);
-        connection.report_load(budget, self.id);
-        Ok(connection.charged_to(budget, patterns.clone(), Holder::of(self.id)))
+    /// Opens a connection to the database through `wal`. It reads nothing yet.
+    pub(crate) fn connect(&self, wal: AnyWal) -> Result<Sql, EngineError> {
+        let options = &self.options;
+        let connection = Connection::open(&self.path, wal, &options.limits);
+        let connection = connection.map_err(|code| EngineError::of_code("open", code))?;
+        connection.report_load(&options.budget, self.id);
+        let connection = connection.charged_to(
+            &options.budget,
+            options.patterns.clone(),
+            Holder::of(self.id),
+        );
+        Ok(Sql::new(
+            connection,
+            options.statements_cached,
+            options.cache_kib,
+        ))
     }
 
     pub(crate) fn position(&self) -> Option<Position> {
@@ -165,208 +147,62 @@ impl Shared {
         self.visible.lock().pages
     }
 
-    /// Flags that the WAL is about to change, so that a reader with an unknown snapshot waits for its position. Keep the guard until
-    /// after [`Shared::record`]. Only the single writer calls this, so guards never overlap.
-    pub(crate) fn begin_wal_change(&self) -> WalChangeGuard<'_> {
-        self.visible.lock().changing_wal = true;
-        WalChangeGuard(self)
-    }
-
     /// Whether some applied pages are only in memory.
     pub(crate) fn has_dirty_pages(&self) -> bool {
         !self.visible.lock().dirty.is_empty()
     }
 
-    /// Publishes the position of the WAL snapshot `key`, with no dirty pages on top. `None` means that it is unknown.
-    pub(crate) fn record(&self, key: WalKey, position: Option<Position>, pages: u32) {
-        self.record_dirty(key, position, pages, DirtyPages::default());
+    /// Locks the state of the WAL. Readers wait for this lock, so do no I/O under it.
+    pub(crate) fn wal(&self) -> MappedMutexGuard<'_, WalReaders> {
+        MutexGuard::map(self.visible.lock(), |visible| &mut visible.wal)
     }
 
-    /// Records the position of the snapshot `key` with `dirty` on top of it.
-    pub(crate) fn record_dirty(
+    /// Shows readers the newest version of the known hashes, to which `changes` have led. Its pages are in the files up to `end`, and
+    /// in `dirty`.
+    pub(crate) fn publish(
         &self,
-        key: WalKey,
         position: Option<Position>,
-        pages: u32,
+        changes: &[Change],
+        end: Option<WalEnd>,
         dirty: DirtyPages,
     ) {
         let version = self.known.version();
+        let pages = self.known.read().newest.page_count();
         let mut visible = self.visible.lock();
-        visible.record(key, position, pages, version);
+        (visible.position, visible.pages, visible.version) = (position, pages, version);
+        visible.wal.end = end.unwrap_or(visible.wal.end);
+        let schema = visible.schema.take_if(|it| it.may_be_changed_by(changes));
         let replaced = std::mem::replace(&mut visible.dirty, dirty);
-        self.wake(&visible);
         // Freeing may take long, so it happens without the lock.
         drop(visible);
-        drop(replaced);
+        drop((replaced, schema));
     }
 
-    /// Looks up a snapshot and its dirty pages. Returns `None` if it is too old to be remembered.
-    pub(crate) fn locate(&self, key: WalKey) -> Option<(SnapshotInfo, DirtyPages)> {
+    /// Begins a read of the applied state, unless it is at no known position. The caller ends it with the returned read mark.
+    pub(crate) fn begin_read(&self) -> Option<(SnapshotInfo, DirtyPages, u32)> {
         let mut visible = self.visible.lock();
-        let found = visible.find(key);
-        if found.is_some() || !visible.changing_wal || !visible.may_be_unrecorded(key) {
-            return found;
-        }
-        let before = visible.records;
-        visible.waiting += 1;
-        self.recorded.wait_while(&mut visible, |visible| {
-            visible.changing_wal && visible.records == before
-        });
-        visible.waiting -= 1;
-        visible.find(key)
-    }
-
-    fn wake(&self, visible: &VisibleState) {
-        if visible.waiting > 0 {
-            self.recorded.notify_all();
-        }
-    }
-}
-
-impl VisibleState {
-    fn record(&mut self, key: WalKey, position: Option<Position>, pages: u32, version: Version) {
-        self.records += 1;
-        self.position = position;
-        self.pages = pages;
-        let Some(position) = position else {
-            self.snapshots.clear();
-            return;
+        let info = SnapshotInfo {
+            position: visible.position?,
+            pages: visible.pages,
+            version: visible.version,
         };
-        let located = SnapshotInfo {
-            position,
-            pages,
-            version,
-        };
-        match self.snapshots.back_mut() {
-            Some((newest, at)) if *newest == key => {
-                *at = Some(located);
-                return;
-            }
-            Some((_, at)) if !self.dirty.is_empty() => *at = None,
-            _ => {}
+        Some((info, visible.dirty.clone(), visible.wal.begin_read()))
+    }
+
+    /// Returns the schema of `version`, which `read` reads unless it is known.
+    pub(crate) fn schema(
+        &self,
+        version: Version,
+        read: impl FnOnce() -> Option<KnownSchema>,
+    ) -> Option<Arc<KnownSchema>> {
+        let if_newest = || Some(self.visible.lock()).filter(|it| it.version == version);
+        if let Some(known) = if_newest().and_then(|it| it.schema.clone()) {
+            return Some(known);
         }
-        if self.snapshots.len() == SNAPSHOTS_KEPT {
-            self.snapshots.pop_front();
+        let schema = Arc::new(read()?);
+        if let Some(mut visible) = if_newest() {
+            visible.schema.get_or_insert_with(|| Arc::clone(&schema));
         }
-        self.snapshots.push_back((key, Some(located)));
-    }
-
-    fn find(&self, key: WalKey) -> Option<(SnapshotInfo, DirtyPages)> {
-        let last = |is_it: &dyn Fn(WalKey) -> bool| {
-            self.snapshots.iter().rposition(|(known, _)| is_it(*known))
-        };
-        let index = last(&|known| known == key);
-        let index = index.or_else(|| last(&|known| key.begins_after(known)))?;
-        let located = self.snapshots[index].1?;
-        let is_newest = index + 1 == self.snapshots.len();
-        let dirty = is_newest.then(|| self.dirty.clone());
-        Some((located, dirty.unwrap_or_default()))
-    }
-
-    /// Whether the snapshot may be newer than all recorded ones.
-    fn may_be_unrecorded(&self, key: WalKey) -> bool {
-        let mut known = self.snapshots.iter();
-        !known.any(|(known, _)| key.is_within(*known))
-    }
-}
-
-impl Drop for WalChangeGuard<'_> {
-    fn drop(&mut self) {
-        let mut visible = self.0.visible.lock();
-        visible.changing_wal = false;
-        self.0.wake(&visible);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tidemark_host::TempDir;
-    use tidemark_protocol::{Epoch, Seq, StateChecksum};
-
-    use super::*;
-
-    fn at(seq: u64) -> Position {
-        Position {
-            epoch: Epoch::FIRST,
-            seq: Seq(seq),
-            checksum: StateChecksum(seq),
-        }
-    }
-
-    fn shared(directory: &DiskPath) -> Shared {
-        let claim = OpenDirectory::claim(directory).expect("not open");
-        let path = directory.to_owned();
-        Shared::new(LocalId::CATALOGUE, path, Options::default(), claim)
-    }
-
-    fn locate(shared: &Shared, key: WalKey) -> Option<SnapshotInfo> {
-        shared.locate(key).map(|(located, _)| located)
-    }
-
-    /// Readers share threads with consensus, so they must not wait for a checkpoint's sync on a slow disk.
-    #[test]
-    fn a_reader_waits_for_a_record_and_not_for_the_checkpoint_behind_it() {
-        let directory = TempDir::new().expect("a directory");
-        let shared = shared(directory.path());
-        shared.record(WalKey::at(7, 3), Some(at(1)), 10);
-        let changing_wal = shared.begin_wal_change();
-        std::thread::scope(|threads| {
-            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 9)));
-            while shared.visible.lock().waiting == 0 {
-                std::thread::yield_now();
-            }
-            shared.record(WalKey::at(7, 9), Some(at(2)), 11);
-            drop(changing_wal);
-            let checkpoint = shared.begin_wal_change();
-            let seen = reader.join().expect("a reader").expect("recorded");
-            assert_eq!((seen.position, seen.pages), (at(2), 11));
-            assert_eq!(
-                locate(&shared, WalKey::at(7, 2)),
-                None,
-                "too old to wait for"
-            );
-            drop(checkpoint);
-        });
-        // A reader whose snapshot is never recorded waits until the owner has finished changing the WAL.
-        let changing_wal = shared.begin_wal_change();
-        std::thread::scope(|threads| {
-            let reader = threads.spawn(|| locate(&shared, WalKey::at(7, 12)));
-            while shared.visible.lock().waiting == 0 {
-                std::thread::yield_now();
-            }
-            drop(changing_wal);
-            assert_eq!(reader.join().expect("a reader"), None);
-        });
-    }
-
-    /// The reader must not wait here: its own thread holds the guard.
-    #[test]
-    fn an_empty_generation_is_the_state_that_the_one_before_ended_in() {
-        let directory = TempDir::new().expect("a directory");
-        let shared = shared(directory.path());
-        shared.record(WalKey::at(7, 3), Some(at(1)), 10);
-        shared.record(WalKey::at(7, 8), Some(at(2)), 11);
-
-        let changing_wal = shared.begin_wal_change();
-        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
-        assert_eq!(
-            (seen.position, seen.pages),
-            (at(2), 11),
-            "while one is written"
-        );
-        shared.record(WalKey::at(8, 5), Some(at(3)), 12);
-        let seen = locate(&shared, WalKey::at(8, 0)).expect("known");
-        assert_eq!((seen.position, seen.pages), (at(2), 11), "and when it is");
-        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
-        assert_eq!(seen.position, at(3));
-        drop(changing_wal);
-
-        // Only the empty start of the next generation is inferred.
-        assert_eq!(locate(&shared, WalKey::at(9, 1)), None);
-        assert_eq!(locate(&shared, WalKey::at(10, 0)), None);
-        // A truncated WAL is recorded under its own key.
-        shared.record(WalKey::at(9, 0), Some(at(3)), 12);
-        let seen = locate(&shared, WalKey::at(9, 0)).expect("known");
-        assert_eq!(seen.position, at(3));
+        Some(schema)
     }
 }

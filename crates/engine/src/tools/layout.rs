@@ -5,15 +5,13 @@
 //! default values.
 
 use std::ffi::CString;
-use std::path::Path;
-use std::time::Duration;
 
 use tidemark_protocol::Value;
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::layout::{Column, Layout, ShadowTables};
 use tidemark_protocol::sql::tokens;
 
-use crate::ffi::{Code, Connection, Prepared, Setup, Step, with_writable_schema};
+use crate::ffi::{Code, Connection, Prepared, Step, with_writable_schema};
 use crate::options::Limits;
 use crate::sql::affinity::affinity;
 
@@ -27,12 +25,7 @@ pub fn table_layout(name: &str, sql: &str) -> Result<Layout, String> {
         sql_length: Limits::default().script_sql_length(),
         ..Limits::default()
     };
-    let setup = Setup {
-        files: None,
-        limits: &limits,
-        busy_timeout: Duration::ZERO,
-    };
-    let connection = Connection::open_plain(Path::new(":memory:"), &setup);
+    let connection = Connection::open_in_memory(&limits);
     let scratch = Scratch(connection.map_err(|code| code.name())?);
     match tokens(sql).nth(1).is_some_and(|word| word.is("VIRTUAL")) {
         true => scratch.virtual_table(name, sql),

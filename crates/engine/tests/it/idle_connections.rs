@@ -19,6 +19,7 @@ fn within(sizes: Sizes) -> Options {
 fn with_table(options: &Options) -> Node {
     let mut node = Node::with(options);
     node.commit("CREATE TABLE t(a)");
+    node.owner.release_idle_memory();
     node
 }
 

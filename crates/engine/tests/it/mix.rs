@@ -110,7 +110,7 @@ fn mix(seed: u64, dirty_bytes: usize, sizes: Sizes) {
                 pending.push(transaction);
             }
             if random.below(2) == 0 {
-                primary.owner.disconnect_if_low_memory();
+                primary.owner.release_idle_memory();
             }
             let acknowledged = random.below(3).min(pending.len() as u64) as usize;
             if let Some(last) = acknowledged.checked_sub(1).map(|last| &pending[last]) {
@@ -143,7 +143,7 @@ fn mix(seed: u64, dirty_bytes: usize, sizes: Sizes) {
             }
             for node in [&mut primary, &mut follower] {
                 if random.below(2) == 0 {
-                    node.owner.disconnect_if_low_memory();
+                    node.owner.release_idle_memory();
                 }
             }
         }

@@ -160,7 +160,11 @@ impl Node {
     }
 
     pub(crate) fn open(path: &DiskPath) -> Self {
-        let Opened { database, owner } = Database::open(path, id(), &Options::default()).unwrap();
+        Self::open_with(path, &Options::default())
+    }
+
+    pub(crate) fn open_with(path: &DiskPath, options: &Options) -> Self {
+        let Opened { database, owner } = Database::open(path, id(), options).unwrap();
         Self {
             database,
             owner,

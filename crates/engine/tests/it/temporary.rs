@@ -94,6 +94,15 @@ fn they_last_for_an_interactive_transaction_however_it_ends() {
 }
 
 #[test]
+fn they_end_with_a_request_that_sqlite_rolls_back_while_a_search_index_is_open() {
+    let mut node = with_table();
+    node.refused(&format!(
+        "{OBJECTS}; INSERT OR ROLLBACK INTO t(rowid) VALUES (1)"
+    ));
+    check_gone(&mut node);
+}
+
+#[test]
 fn making_one_is_a_change_of_the_schema() {
     let mut node = with_table();
     for sql in [

@@ -12,6 +12,8 @@
 //!
 //! A reader's snapshot keeps later frames out of the database file. For a purge, step 4 then syncs the WAL instead. So a slow export
 //! makes its own database's WAL grow, and not the Raft log.
+//!
+//! A node with many databases skips steps 2 to 4 for short WALs, and syncs them together (`databases/durability.rs`).
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,6 +23,7 @@ use tidemark_protocol::Position;
 use tokio::sync::oneshot;
 
 use super::Writer;
+use crate::pipeline::ShortWal;
 
 /// A checkpoint is due once the WAL has grown by this many frames since the last one.
 const DUE_FRAMES: u32 = 4_000;
@@ -30,8 +33,10 @@ const REST_FRAMES: u32 = 400;
 const FRAMES_MAX: u32 = 32_000;
 /// With this many frames in the WAL, a checkpoint waits briefly for readers, so that the WAL can be reset.
 const RESTART_FRAMES: u32 = 8_000;
+/// A WAL with at most this many frames is not worth the syncs of a checkpoint, and is quickly read when its database opens.
+const SHORT_FRAMES_MAX: u32 = 16;
 
-/// Receives the position once all committed transactions are durable in the database's own files.
+/// Receives the position once all committed transactions are durable in the database's own files, or listed for a later sync.
 type PersistReply = oneshot::Sender<Result<Position, EngineError>>;
 
 /// The progress of a database's checkpoints.
@@ -44,7 +49,9 @@ pub(super) struct Checkpoints {
     /// Most frames that the WAL's file has had.
     longest: u32,
     /// Callers whose request table is not durable yet. A SQL thread writes it for the first of them.
-    saving: VecDeque<PersistReply>,
+    saving: VecDeque<(PersistReply, ShortWal)>,
+    /// The last position that was made durable, or listed for a later sync.
+    listed_at: Option<Position>,
     /// Callers that wait for the checkpoint to finish, each with the position up to which the request table is durable.
     reply_to: Vec<(PersistReply, Position)>,
 }
@@ -69,8 +76,8 @@ impl Writer {
     }
 
     /// Saves the request table and starts a checkpoint, so that the Raft log can be purged (step 1).
-    pub(crate) fn persist(&mut self, reply_to: PersistReply) {
-        self.checkpoints.saving.push_back(reply_to);
+    pub(crate) fn persist(&mut self, reply_to: PersistReply, short_wal: ShortWal) {
+        self.checkpoints.saving.push_back((reply_to, short_wal));
         if self.checkpoints.saving.len() == 1 {
             self.save_requests();
         }
@@ -102,12 +109,16 @@ impl Writer {
 
     /// Continues after saving the request table. A failure is not fatal: the file is replaced whole, so it can be retried.
     fn on_requests_saved(&mut self, saved: io::Result<Position>) {
-        let reply_to = self
+        let (reply_to, short_wal) = self
             .checkpoints
             .saving
             .pop_front()
             .expect("it was written for the first");
         match saved {
+            // Ignore a failed send: the caller may have been cancelled.
+            Ok(at) if short_wal == ShortWal::SyncLater && self.list_if_short() => {
+                _ = reply_to.send(Ok(at))
+            }
             Ok(at) => {
                 self.checkpoints.reply_to.push((reply_to, at));
                 if !self.checkpoints.copying {
@@ -126,6 +137,28 @@ impl Writer {
         if !self.checkpoints.saving.is_empty() {
             self.save_requests();
         }
+    }
+
+    /// Lists the database for a later sync, if its files have the applied state and a short WAL. Returns whether they do.
+    fn list_if_short(&mut self) -> bool {
+        let opened_at = || self.handle.upgrade()?.opened_as_expected.get().copied();
+        // Frames that an earlier process left unsynced need a checkpoint.
+        let Some(listed_at) = self.checkpoints.listed_at.or_else(opened_at) else {
+            return false;
+        };
+        self.write_dirty_pages();
+        let position = self.owner.position();
+        let is_intact = position.is_some()
+            && self.owner.failure().is_none()
+            && self.database.damage().is_none();
+        let is_written = !self.replaced && !self.deleted && !self.database.has_dirty_pages();
+        let is_short =
+            is_intact && is_written && (1..=SHORT_FRAMES_MAX).contains(&self.owner.wal_frames());
+        if is_short && position != Some(listed_at) {
+            self.checkpoints.listed_at = position;
+            self.context.unsynced.lock().insert(self.database.id());
+        }
+        is_short
     }
 
     /// Copies WAL frames in the background (step 2), or finishes on the writer (step 4) if that would not pay off.
@@ -151,7 +184,7 @@ impl Writer {
         self.checkpoints.copying = false;
         match self.owner.copied(copied) {
             Ok(true) => self.continue_copy(),
-            // A reader needs the database file as it is, or no file can be opened: another try would not help.
+            // A reader needs the database file as it is, so another try would not help.
             Ok(false) => self.copy_rest(),
             Err(error) => {
                 tracing::error!(database = %self.database.id(), %error, "copying the WAL failed");
@@ -234,6 +267,7 @@ impl Writer {
             let report = done.inspect_err(|_| self.exit_if_failed())?;
             self.note_readers(&report);
             self.checkpoints.last = self.owner.wal_frames();
+            self.checkpoints.listed_at = report.durable.or(self.checkpoints.listed_at);
         }
         self.owner.sync_wal().inspect_err(|_| self.exit_if_failed())
     }

@@ -92,9 +92,6 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
     ) -> Result<Option<Position>, OpenFailure> {
         let directory = copy.directory();
-        directory
-            .create_dir_all()
-            .map_err(|error| OpenFailure::Storage(error.to_string()))?;
         let opened = Database::open(&directory, self.id, &self.resources.options);
         let Opened { database, owner } = opened.map_err(|error| {
             let reason = with_causes(&error);

@@ -14,14 +14,17 @@ use crate::node_program;
 /// The sabotage points (deliberate bugs). `sabotage::term` needs a source that was deposed and ships what was never committed, which
 /// no primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
 /// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters`, `sabotage::earlier_leases` and the points of moves. The test of
-/// `sabotage::holders` is in `reads.rs`.
+/// `sabotage::holders` is in `reads.rs`. The engine's tests find the points of the connection pool, and the simulation finds
+/// `sabotage::listed_sync` under `assume::many_databases`.
 pub(super) const POINTS: &[&str] = &[
+    "assume::many_databases",
     "sabotage::bookmark",
     "sabotage::earlier_leases",
     "sabotage::fsync",
     "sabotage::gate",
     "sabotage::holders",
     "sabotage::lease",
+    "sabotage::listed_sync",
     "sabotage::frames",
     "sabotage::older_image",
     "sabotage::parent_answers",
@@ -32,6 +35,8 @@ pub(super) const POINTS: &[&str] = &[
     "sabotage::move_writer",
     "sabotage::name",
     "sabotage::old_voters",
+    "sabotage::pool_pages",
+    "sabotage::pool_schema",
     "sabotage::retry",
     "sabotage::snapshot",
     "sabotage::term",

@@ -113,7 +113,13 @@ unsafe extern "C" fn x_changes(
 ) {
     // SAFETY: `add_counters` passed the connection's context, and the connection runs this call.
     unsafe {
-        let offsets = &(*c::sqlite3_user_data(call).cast::<Context>()).offsets;
+        let Context {
+            offsets, sharing, ..
+        } = &*c::sqlite3_user_data(call).cast::<Context>();
+        // The result can depend on SQLite's own counter, which cannot be reset. The authorizer would miss a call in a DEFAULT.
+        if sharing.refuse_if_shared() {
+            return c::sqlite3_result_error_code(call, c::SQLITE_AUTH);
+        }
         let now @ (changes, _) = raw_counters(c::sqlite3_context_db_handle(call));
         // If `changes()` was 0 already, the counters do not show that a trigger's statement ran and changed no row.
         let is_new = now != offsets.before.get() || (changes == 0 && offsets.is_in_trigger.get());

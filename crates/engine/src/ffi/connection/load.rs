@@ -17,7 +17,7 @@ pub(super) const REPORT_STEPS: u64 = 1 << 15;
 #[derive(Debug)]
 pub(super) struct Reporter {
     budget: Arc<Budget>,
-    database: LocalId,
+    pub(super) database: Cell<LocalId>,
     /// The thread's CPU time at the running request's last report.
     reported: Cell<Option<Duration>>,
 }
@@ -36,7 +36,7 @@ impl Reporter {
         let now = meter.is_on().then(thread_time).flatten();
         if let Some((before, now)) = self.reported.replace(now).zip(now) {
             let time = u64::try_from(now.saturating_sub(before).as_micros()).unwrap_or(0);
-            meter.count(self.database, |load| load.processor_us += time);
+            meter.count(self.database.get(), |load| load.processor_us += time);
         }
     }
 }
@@ -46,7 +46,7 @@ impl Connection {
     pub(crate) fn report_load(&self, budget: &Arc<Budget>, database: LocalId) {
         self.context.reporter.get_or_init(|| Reporter {
             budget: Arc::clone(budget),
-            database,
+            database: Cell::new(database),
             reported: Cell::new(None),
         });
     }
@@ -56,10 +56,13 @@ impl Connection {
         if let Some(reporter) = self.context.reporter.get()
             && reporter.budget.sql_load.is_on()
         {
-            reporter.budget.sql_load.count(reporter.database, |load| {
-                load.rows_read += read;
-                load.rows_written += written;
-            });
+            reporter
+                .budget
+                .sql_load
+                .count(reporter.database.get(), |load| {
+                    load.rows_read += read;
+                    load.rows_written += written;
+                });
         }
     }
 }

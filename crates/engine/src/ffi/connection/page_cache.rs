@@ -5,11 +5,12 @@
 
 use std::ffi::c_int;
 
+use tidemark_host::budget::{Budget, Reservation};
 use tidemark_libsql as c;
 
 use super::Connection;
 
-/// The memory of a connection with a small schema and a few statements, and of the index of its WAL.
+/// The memory of a connection with a small schema and a few statements.
 const CONNECTION_BYTES: usize = 64 << 10;
 /// A connection whose parsed schema is at most this large is never closed to free schema memory.
 const SMALL_SCHEMA_BYTES_MAX: usize = 16 << 10;
@@ -26,8 +27,20 @@ impl Connection {
         let (own, all) = (self.schema_bytes(), &charge.budget.schema_bytes);
         let others = || all.used().saturating_sub(NEEDED_CONNECTIONS * own);
         let mut memory = charge.memory.borrow_mut();
+        let grow = |memory: &mut Reservation| match self.is_shared() {
+            true => memory.try_grow(CONNECTION_BYTES),
+            false => {
+                Self::has_room_for_private(&charge.budget) && memory.try_grow(CONNECTION_BYTES)
+            }
+        };
         (own <= SMALL_SCHEMA_BYTES_MAX || others() <= all.size())
-            && (memory.amount() > 0 || memory.try_grow(CONNECTION_BYTES))
+            && (memory.amount() > 0 || grow(&mut memory))
+    }
+
+    /// Whether one more private connection may stay open. A part of the memory is left for shared ones, which serve more databases.
+    pub(crate) fn has_room_for_private(budget: &Budget) -> bool {
+        let pool = &budget.sql_connection_bytes;
+        pool.used() + CONNECTION_BYTES <= pool.size() - pool.size() / 32
     }
 
     /// Charges the page cache to the budget, or empties it if there is no room. Call when a transaction ends or goes idle.

@@ -1,9 +1,7 @@
 //! The overlay against plain SQLite: the same statements on both, savepoints and spills included, which clients cannot send but
 //! SQLite itself uses. No page of a rolled-back savepoint may survive.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tidemark_host::TempDir;
 use tidemark_host::budget::Holder;
@@ -11,10 +9,10 @@ use tidemark_protocol::transaction::TransactionHeader;
 use tidemark_protocol::{Epoch, LocalId, Position, StateChecksum};
 
 use super::*;
-use crate::ffi::{Connection, Prepared, Setup, Step};
-use crate::files::genesis;
-use crate::files::sqlite_files::SqliteFiles;
+use crate::ffi::{Connection, Prepared, Step};
+use crate::files::hash::Change;
 use crate::options::Limits;
+use crate::{Database, Options};
 
 /// Size limit of a transaction in these tests.
 const BYTES_MAX: usize = 2 << 20;
@@ -27,21 +25,15 @@ struct Side {
 }
 
 impl Side {
-    /// Opens these files, or a database in memory.
-    fn open(files: Option<&Arc<SqliteFiles>>) -> Self {
-        let path = files.map_or(Path::new(":memory:"), |files| &files.main);
+    fn open(shared: &Arc<Shared>) -> Self {
+        let memory = Reservation::empty(Pool::new(usize::MAX), Holder::NODE);
         let wal = Arc::new(Mutex::new(Overlay::new(
-            DiskPath::system(std::env::temp_dir()),
+            Arc::clone(shared),
             BYTES_MAX,
-            Reservation::empty(Pool::new(usize::MAX), Holder::NODE),
+            memory,
         )));
-        let limits = Limits::default();
-        let setup = Setup {
-            files,
-            limits: &limits,
-            busy_timeout: Duration::from_secs(1),
-        };
-        let connection = Connection::open(path, wal.clone(), &setup).expect("opened");
+        let connection =
+            Connection::open(&shared.path, wal.clone(), &Limits::default()).expect("opened");
         Self {
             connection,
             wal,
@@ -122,10 +114,12 @@ impl Random {
 fn check(seed: u64) {
     println!("seed {seed}");
     let directory = TempDir::new().expect("a directory");
-    let files = SqliteFiles::new(directory.path().join("main.db"));
-    files.main.write(genesis::PAGE).expect("written");
-    let mut real = Side::open(Some(&files));
-    let plain = Side::open(None);
+    let files = empty_files(&directory);
+    let mut real = Side::open(&files);
+    let plain = Side {
+        connection: Connection::open_in_memory(&Limits::default()).expect("opened"),
+        ..Side::open(&files)
+    };
     let mut random = Random(seed);
     real.run("PRAGMA cache_size=6"); // pages: nearly every statement spills
     let both = |real: &Side, sql: &str| {
@@ -204,7 +198,7 @@ fn check(seed: u64) {
     }
     assert_eq!(real.lock().bytes, 0);
     assert!(real.lock().latest.is_empty());
-    let other = Side::open(Some(&files));
+    let other = Side::open(&files);
     assert_eq!(other.content(), plain.content());
     assert_eq!(other.text(c"PRAGMA integrity_check"), "ok");
 }
@@ -221,9 +215,8 @@ fn spills_and_savepoints_come_out_as_in_plain_sqlite() {
 #[track_caller]
 fn refuses(rows: u32, in_the_end: bool) {
     let directory = TempDir::new().expect("a directory");
-    let files = SqliteFiles::new(directory.path().join("main.db"));
-    files.main.write(genesis::PAGE).expect("written");
-    let mut side = Side::open(Some(&files));
+    let files = empty_files(&directory);
+    let mut side = Side::open(&files);
     side.run("PRAGMA cache_size=100"); // pages
     side.run("CREATE TABLE t(a INTEGER PRIMARY KEY, b)");
     side.seal();
@@ -273,5 +266,15 @@ fn a_transaction_that_grows_too_large_while_it_runs_is_undone() {
 fn apply(overlay: &mut Overlay, count: usize) {
     let applied = overlay.take_pending(count);
     let pages_after = applied[count - 1].header().pages_after;
-    overlay.write(&applied, pages_after).expect("applied");
+    overlay
+        .shared
+        .known
+        .advance(&Vec::from_iter(applied.iter().map(Change::of)));
+    let end = overlay.write(&applied, pages_after).expect("applied");
+    overlay.shared.wal().end = end;
+}
+
+fn empty_files(directory: &TempDir) -> Arc<Shared> {
+    let opened = Database::open(directory.path(), LocalId::CATALOGUE, &Options::default());
+    Arc::clone(opened.expect("opened").database.shared())
 }

@@ -19,7 +19,7 @@ use tidemark_protocol::value::without_params;
 
 use super::{dump, modules, read};
 use crate::error::{EngineError, ExportError, ReadError};
-use crate::ffi::{Code, Connection, Setup};
+use crate::ffi::{Code, Connection};
 use crate::options::Limits;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
@@ -94,16 +94,12 @@ impl SqliteFile {
             sql_length: u32::MAX,
             ..Limits::default()
         };
-        let setup = Setup {
-            files: None,
-            limits: &limits,
-            busy_timeout: BUSY_TIMEOUT,
-        };
-        let connection =
-            Connection::open_plain(path, &setup).map_err(|code| FileError::Sqlite {
+        let connection = Connection::open_plain(path, &limits, BUSY_TIMEOUT).map_err(|code| {
+            FileError::Sqlite {
                 path: path.to_owned(),
                 reason: code.name().to_owned(),
-            })?;
+            }
+        })?;
         let budget = Budget::new(Sizes {
             statement_bytes,
             ..Sizes::default()

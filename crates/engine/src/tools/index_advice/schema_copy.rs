@@ -1,13 +1,12 @@
 //! A database in memory with the tables, indexes, views and statistics of another one, and without its rows.
 
 use std::collections::HashMap;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidemark_protocol::dump::{quote_text, quoted};
 
 use crate::error::EngineError;
-use crate::ffi::{Connection, Prepared, Setup, Step};
+use crate::ffi::{Connection, Prepared, Step};
 use crate::options::Limits;
 use crate::read::readers::Reader;
 use crate::sql::sql_buffer::SqlBuffer;
@@ -38,12 +37,7 @@ impl SchemaCopy {
     ) -> Result<Self, RunError> {
         let statements = read_schema(&mut original)?;
         original.sql.connection().bound(deadline, None);
-        let setup = Setup {
-            files: None,
-            limits,
-            busy_timeout: Duration::ZERO,
-        };
-        let connection = Connection::open_plain(Path::new(":memory:"), &setup)
+        let connection = Connection::open_in_memory(limits)
             .map_err(|code| RunError::Storage(EngineError::of_code("copy a schema", code)))?;
         connection.bound(deadline, None);
         let copy = Self {

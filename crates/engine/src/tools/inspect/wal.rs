@@ -1,16 +1,4 @@
-//! The frames of a WAL file, as SQLite's file format has them.
-//!
-//! | offset | bytes | of the header | | offset | bytes | of a frame |
-//! |---|---|---|---|---|---|---|
-//! | 0 | 4 | magic; its last bit: checksums are big-endian | | 0 | 4 | page |
-//! | 4 | 4 | version | | 4 | 4 | pages after the commit; 0: no commit |
-//! | 8 | 4 | page size | | 8 | 8 | salt, that of the header |
-//! | 12 | 4 | number of the checkpoint | | 16 | 8 | checksum |
-//! | 16 | 8 | salt | | 24 | 4096 | the page |
-//! | 24 | 8 | checksum | | | | |
-//!
-//! Big-endian. The checksum of a frame continues from that of the frame before, over its first 8 bytes and its page. Frames are valid
-//! while salts and checksums match, up to the last commit. The rest was written before the WAL started over, or was never finished.
+//! Finds the pages in a WAL file, and tells damage at its end from an unfinished write.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,10 +8,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo};
 
 use super::hex;
 use crate::files::finding::Finding;
-use crate::files::wal_format::{FRAME_BYTES, FRAME_HEADER_BYTES, HEADER_BYTES};
-
-const MAGIC: u32 = 0x377f_0682;
-const VERSION: u32 = 3_007_000;
+use crate::files::wal_format::{FRAME_BYTES, HEADER_BYTES, ValidFrames, WalChecksum, wal_bytes};
 
 /// The committed frames.
 #[derive(Debug, Default)]
@@ -38,46 +23,6 @@ pub(super) struct Frames {
     pub(super) end: u64,
     /// The problem with the bytes after the last commit, if any.
     pub(super) tail: Option<Finding>,
-}
-
-/// A running WAL checksum.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct WalChecksum {
-    values: [u32; 2],
-    big_endian: bool,
-}
-
-impl WalChecksum {
-    fn over(mut self, bytes: &[u8]) -> Self {
-        for pair in bytes.chunks_exact(8) {
-            let word = |from: usize| {
-                let bytes = [pair[from], pair[from + 1], pair[from + 2], pair[from + 3]];
-                if self.big_endian {
-                    u32::from_be_bytes(bytes)
-                } else {
-                    u32::from_le_bytes(bytes)
-                }
-            };
-            let [a, b] = self.values;
-            let a = a.wrapping_add(word(0)).wrapping_add(b);
-            let b = b.wrapping_add(word(4)).wrapping_add(a);
-            self.values = [a, b];
-        }
-        self
-    }
-
-    fn stored(self, bytes: &[u8]) -> Self {
-        let values = [read_be_u32(&bytes[..4]), read_be_u32(&bytes[4..8])];
-        Self { values, ..self }
-    }
-
-    fn text(self) -> String {
-        format!("{:08x}{:08x}", self.values[0], self.values[1])
-    }
-}
-
-fn read_be_u32(bytes: &[u8]) -> u32 {
-    u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
 }
 
 impl Frames {
@@ -98,59 +43,26 @@ impl Frames {
             frames.tail = Some(finding.unfinished());
             return Ok(frames);
         }
-        file.read_exact_at(&mut header, 0)?;
-        let unseeded = WalChecksum {
-            values: [0, 0],
-            big_endian: header[3] & 1 == 1,
-        };
-        let sum = unseeded.over(&header[..24]);
-        let stored = sum.stored(&header[24..]);
-        let is_ours = read_be_u32(&header) & !1 == MAGIC
-            && read_be_u32(&header[4..]) == VERSION
-            && read_be_u32(&header[8..]) as usize == PAGE_SIZE;
-        if !is_ours || sum != stored {
-            let found = format!("header {}, checksum {}", hex(&header[..24]), stored.text());
-            let expected = format!("checksum {} of a header of ours", sum.text());
+        let Some(valid) = ValidFrames::read(file, length)? else {
+            file.read_exact_at(&mut header, 0)?;
+            let sum = WalChecksum::of_header(&header);
+            let found = format!(
+                "header {}, checksum {}",
+                hex(&header[..24]),
+                sum.stored(&header[24..])
+            );
+            let expected = format!("checksum {sum} of a header of ours");
             frames.tail = Some(Finding::damage(path, 0, found, expected));
             return Ok(frames);
-        }
-        frames.read_valid_frames(path, length, &header[16..24], sum)?;
+        };
+        let offsets = (1..).map(|frame| wal_bytes(frame) - PAGE_SIZE as u64);
+        frames.newest = valid.pages.into_iter().zip(offsets).collect();
+        frames.pages = (valid.commits > 0).then_some(valid.committed.pages);
+        frames.commits = valid.commits;
+        frames.end = wal_bytes(valid.committed.key.frames());
+        let (key, sum) = (valid.last.key, valid.last.sum);
+        frames.tail = frames.check_tail(path, length, &key.salt(), wal_bytes(key.frames()), sum)?;
         Ok(frames)
-    }
-
-    /// Reads frames while their salt and checksum match, and then checks the rest of the file.
-    fn read_valid_frames(
-        &mut self,
-        path: &DiskPath,
-        length: u64,
-        salt: &[u8],
-        mut sum: WalChecksum,
-    ) -> io::Result<()> {
-        self.end = HEADER_BYTES as u64;
-        let mut offset = self.end;
-        let mut frame = vec![0; FRAME_BYTES];
-        // The frames since the last commit frame.
-        let mut open = Vec::new();
-        while self.frame(offset, length, &mut frame)? && &frame[8..16] == salt {
-            let next = frame_checksum(sum, &frame);
-            if next != sum.stored(&frame[16..24]) {
-                break;
-            }
-            sum = next;
-            open.push((
-                PageNo(read_be_u32(&frame)),
-                offset + FRAME_HEADER_BYTES as u64,
-            ));
-            offset += FRAME_BYTES as u64;
-            if let pages @ 1.. = read_be_u32(&frame[4..]) {
-                self.newest.extend(open.drain(..));
-                self.pages = Some(pages);
-                self.commits += 1;
-                self.end = offset;
-            }
-        }
-        self.tail = self.check_tail(path, length, salt, offset, sum)?;
-        Ok(())
     }
 
     /// Checks the WAL's tail at `offset`, after the last valid frame, for damage or an unfinished transaction.
@@ -175,11 +87,11 @@ impl Frames {
             );
             return Ok(torn.then(|| finding.unfinished()));
         }
-        let (stored, computed) = (sum.stored(&frame[16..24]), frame_checksum(sum, &frame));
+        let (stored, computed) = (sum.stored(&frame[16..24]), sum.over_frame(&frame));
         let number = (offset - HEADER_BYTES as u64) / FRAME_BYTES as u64 + 1;
         if &frame[8..16] == salt {
-            let found = format!("frame {number} with checksum {}", stored.text());
-            let expected = format!("checksum {}", computed.text());
+            let found = format!("frame {number} with checksum {stored}");
+            let expected = format!("checksum {computed}");
             return Ok(Some(Finding::damage(path, offset, found, expected)));
         }
         // Another salt usually means an earlier WAL generation. It is damage if valid current frames follow.
@@ -187,7 +99,7 @@ impl Frames {
         let mut before = stored;
         while self.frame(later, length, &mut frame)? {
             let is_present = &frame[8..16] == salt;
-            let follows = frame_checksum(before, &frame) == before.stored(&frame[16..24]);
+            let follows = before.over_frame(&frame) == before.stored(&frame[16..24]);
             if is_present && follows {
                 let found = format!("frame {number} with another salt, and frames behind it");
                 let expected = format!("salt {}", hex(salt));
@@ -227,8 +139,4 @@ impl Frames {
         let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
         file.read_exact_at(into, offset)
     }
-}
-
-fn frame_checksum(before: WalChecksum, frame: &[u8]) -> WalChecksum {
-    before.over(&frame[..8]).over(&frame[FRAME_HEADER_BYTES..])
 }
