@@ -53,7 +53,13 @@ pub(crate) fn end_write_back(_file: &DiskFile, _bytes: Range<usize>) -> io::Resu
 /// another caller has already seen.
 #[cfg(target_os = "linux")]
 pub(crate) fn check_file_system(handle: &DiskFile) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(handle.system_file())?)
+    use std::os::fd::AsRawFd;
+
+    // SAFETY: the call takes no pointers, and the file is open.
+    match unsafe { libc::syncfs(handle.system_file().as_raw_fd()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
 }
 
 /// Does nothing: only Linux has `syncfs`.
