@@ -261,15 +261,26 @@ fn a_holder_that_is_cut_off_misses_no_write() {
     }
 }
 
-/// Both checkers must find a stale read. A seed may miss it, if its election outlasts the lease.
+/// Both checkers must find a stale read, and none in the same run without the sabotage. After an election, only about one seed in four
+/// reads while the holder still uses its lease, and every change of the timing changes which.
 #[track_caller]
 fn check_found_at_holder(point: &str, scenario: &str) {
-    let is_found = |seed: u32| {
-        let args = format!("--once --seed {seed} --cut-holder {scenario} --break {point}");
-        let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
-        !succeeded && text.contains("had been acknowledged") && text.contains("were known")
+    let run = |seed: u32, more: &[&str]| {
+        let args = [
+            "--once",
+            "--seed",
+            &seed.to_string(),
+            "--cut-holder",
+            scenario,
+        ];
+        sim(&[&args, more].concat())
     };
-    assert!((1009..1013).any(is_found));
+    let found = (1..=32).find(|seed| {
+        let (succeeded, text) = run(*seed, &["--break", point]);
+        !succeeded && text.contains("had been acknowledged") && text.contains("were known")
+    });
+    let (succeeded, text) = run(found.expect("some seed reads a stale state"), &[]);
+    assert!(succeeded, "{text}");
 }
 
 #[test]
