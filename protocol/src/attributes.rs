@@ -125,6 +125,8 @@ impl Attributes {
         Self {
             reads: self.reads,
             ancestors,
+            // A branch gets its parent's size limit, and with it the bound on growth above that.
+            oversize: self.oversize,
             ..Self::default()
         }
     }

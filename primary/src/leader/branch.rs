@@ -63,9 +63,7 @@ impl Leader<'_> {
                 false => _ = self.history.size(&found).await?,
             }
         }
-        let mut attributes = entry.attributes.of_branch(source);
-        // With the size limit goes the bound on growth above it.
-        attributes.oversize = entry.attributes.oversize;
+        let attributes = entry.attributes.of_branch(source);
         Ok(Plan::Create(NewDatabase {
             create: with_settings_of(entry, name, attributes),
             source,
