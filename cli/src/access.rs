@@ -6,14 +6,13 @@ mod saved;
 mod voters;
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{Client, ClientBuilder, FailureKind, NodeClient, NodeError};
 use tidemark_host::credential_text;
-use tidemark_protocol::failure_texts;
+use tidemark_protocol::{failure_texts, is_loopback_host};
 use tidemark_server::config::{Secret, SecretFileError};
 
 pub(crate) use self::saved::SavedConnection;
@@ -101,12 +100,7 @@ pub(crate) fn node_url(text: &str) -> Result<String, Infallible> {
         return Ok(text.to_owned());
     }
     let url = reqwest::Url::parse(&format!("http://{text}")).ok();
-    let host = url
-        .as_ref()
-        .and_then(|it| it.host_str())
-        .unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    let is_local = host == "localhost" || address.is_ok_and(|it| it.is_loopback());
+    let is_local = url.is_some_and(|it| it.host_str().is_some_and(is_loopback_host));
     Ok(format!(
         "{}://{text}",
         if is_local { "http" } else { "https" }

@@ -34,6 +34,7 @@ pub mod layout;
 pub mod lease;
 pub mod live;
 pub mod load;
+mod loopback;
 mod moment;
 pub mod node;
 pub mod pattern;
@@ -61,6 +62,7 @@ pub use error::{Cause, Failure, FailureKind, with_causes};
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,
 };
+pub use loopback::is_loopback_host;
 pub use moment::{Moment, MomentError, ShortBookmark};
 pub use node::{
     Admin, Call, Execute, Executed, Exported, Health, Lists, Names, Node, Operation, Rules, Sql,

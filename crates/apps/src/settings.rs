@@ -1,7 +1,6 @@
 //! Reads and checks the operator's file of apps. It is TOML, with one table for each app.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use hyper::Uri;
@@ -9,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use tidemark_net::Trust;
 use tidemark_protocol::d1;
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, is_loopback_host};
 
 use crate::key_set::KeySet;
 use crate::keys::KeySource;
@@ -267,13 +266,7 @@ impl Settings {
             .ok()
             .filter(|url| match (url.scheme_str(), url.host()) {
                 (Some("https"), Some(_)) => true,
-                (Some("http"), Some(host)) => {
-                    host == "localhost"
-                        || host
-                            .trim_matches(['[', ']'])
-                            .parse::<IpAddr>()
-                            .is_ok_and(|it| it.is_loopback())
-                }
+                (Some("http"), Some(host)) => is_loopback_host(host),
                 _ => false,
             });
         let url = url.ok_or_else(|| {

@@ -9,13 +9,13 @@
 //!   `Origin`. Their `Host` must therefore name this node. Unsafe methods such as POST always have `Origin` and skip this check,
 //!   because a Cloudflare Worker's binding sends the same `Host` to every node.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use tidemark_protocol::{Failure, FailureKind};
+use tidemark_protocol::{Failure, FailureKind, is_loopback_host};
 
 use crate::access::audit::Principal;
 use crate::access::keyring::SignedToken;
@@ -154,13 +154,6 @@ pub(crate) fn is_loopback(authority: &str) -> bool {
         return false;
     }
     is_loopback_host(host)
-}
-
-/// Whether `host` can only be this machine.
-fn is_loopback_host(host: &str) -> bool {
-    let address = host.trim_start_matches('[').trim_end_matches(']');
-    host.eq_ignore_ascii_case("localhost")
-        || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 pub(super) fn unauthenticated() -> Failure {
