@@ -38,7 +38,7 @@ impl Cluster {
                     tokio::join!(
                         repeat("copy the home's settings", || self.follow_home(term)),
                         repeat("report this cell's voters", || self.report_if_changed(term)),
-                        repeat("tell the home of names", || self.send_outbox(term)),
+                        self.send_outbox(term),
                     );
                 }
                 std::future::pending().await

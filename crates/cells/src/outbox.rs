@@ -12,7 +12,7 @@ use tidemark_protocol::{Failure, LocalId, Term};
 use crate::cluster::Cluster;
 use crate::failures::{not_serving, unavailable};
 use crate::home_requests::HomeRequest;
-use crate::waits::HOME_TIMEOUT;
+use crate::waits::{HOME_TIMEOUT, repeat, retry};
 
 /// How long a request waits for its committed change to reach the home cell.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,19 +48,21 @@ impl Cluster {
         Err(self.progress.borrow().failure.clone().unwrap_or_else(late))
     }
 
-    /// Sends the outbox to the home cell as it fills.
-    pub(crate) async fn send_outbox(&self, term: Term) -> Result<(), Failure> {
+    /// Sends the outbox to the home cell as it fills. It never returns.
+    pub(crate) async fn send_outbox(&self, term: Term) {
+        retry("queue the settings of databases", || {
+            self.queue_settings(term)
+        })
+        .await;
+        repeat("tell the home of names", || self.send_and_wait(term)).await;
+    }
+
+    /// Puts the settings that earlier releases did not send into the outbox.
+    async fn queue_settings(&self, term: Term) -> Result<(), Failure> {
         if let Some(statements) = outbox::resend_settings(&*self.voter).await? {
             self.write_catalogue(term, statements).await?;
         }
-        // Return after the first batch that follows a failure, which ends the caller's backoff.
-        let has_failed = self.is_home_unreachable();
-        loop {
-            self.send_and_wait(term).await?;
-            if has_failed {
-                return Ok(());
-            }
-        }
+        Ok(())
     }
 
     /// Sends one batch of the outbox. If that empties the outbox, waits for the next change.

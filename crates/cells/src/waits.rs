@@ -20,17 +20,23 @@ pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const PROPAGATION_DELAY: Duration =
     ROUND_TIMEOUT.saturating_add(PAUSE_MAX.saturating_mul(4));
 
-/// Runs `step` in an endless loop. Backs off after a failure, and logs the first of consecutive failures.
+/// Runs `step` in an endless loop, and backs off after a failure.
 pub(crate) async fn repeat<F: Future<Output = Result<(), Failure>>>(
     work: &str,
     step: impl Fn() -> F,
 ) {
-    let mut failing = None;
     loop {
-        let Err(error) = step().await else {
-            failing = None;
-            continue;
-        };
+        retry(work, &step).await;
+    }
+}
+
+/// Runs `step` until it succeeds. Backs off after each failure, and logs the first one.
+pub(crate) async fn retry<F: Future<Output = Result<(), Failure>>>(
+    work: &str,
+    step: impl Fn() -> F,
+) {
+    let mut failing = None;
+    while let Err(error) = step().await {
         let backoff = failing.get_or_insert_with(|| {
             tracing::warn!(%error, "cannot {work}; trying again");
             Backoff::new(PAUSE_MIN, PAUSE_MAX)
