@@ -10,29 +10,33 @@ use tidemark_host::os::{self, MemoryLimit};
 const MAPPED_BYTES: u64 = 48 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the memory that a node may use now, given its setting `memory`.
-pub(crate) fn current(setting: Option<u64>) -> u64 {
-    os::memory_limit().bytes.min(setting.unwrap_or(u64::MAX))
+/// Returns the memory that a node may use, given the system's limit and its setting `memory`.
+pub(crate) fn for_node(limit: MemoryLimit, setting: Option<u64>) -> u64 {
+    limit.bytes.min(setting.unwrap_or(u64::MAX))
 }
 
-/// Bounds the budget by the memory that the node may use now.
-pub(crate) fn apply(budget: &Budget, setting: Option<u64>) {
-    budget.limit_memory(for_budget(os::memory_limit(), setting), os::resident_bytes);
+/// Bounds the budget by the memory that the node may use.
+pub(crate) fn apply(budget: &Budget, limit: MemoryLimit, setting: Option<u64>) {
+    budget.limit_memory(for_budget(limit, setting), os::resident_bytes);
 }
 
-/// Changes that bound whenever the limit or the kernel's socket buffers do.
-pub(crate) async fn follow(budget: &Budget, setting: Option<u64>) -> Infallible {
-    let first = current(setting);
-    let mut last = first;
+/// Changes that bound whenever the limit or the kernel's socket buffers do. `at_start` is the limit that the caches were sized for.
+pub(crate) async fn follow(
+    budget: &Budget,
+    at_start: MemoryLimit,
+    setting: Option<u64>,
+) -> Infallible {
+    let at_start = for_node(at_start, setting);
+    let mut last = at_start;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let limit = os::memory_limit();
         budget.change_memory_limit(for_budget(limit, setting));
-        let bytes = limit.bytes.min(setting.unwrap_or(u64::MAX));
+        let bytes = for_node(limit, setting);
         if std::mem::replace(&mut last, bytes) != bytes {
             tracing::info!(
                 bytes,
-                at_start = first,
+                at_start,
                 "the memory limit has changed; the node keeps to it, and sizes its caches for it at the next start"
             );
         }

@@ -104,7 +104,8 @@ impl Collector for ResourceCollector {
             out.gauge("memory_used_bytes", help, bytes)?;
         }
         let help = "Memory that the process may use, by its machine, container or unit";
-        let limit = crate::memory_limit::current(self.memory_bytes);
+        let limit =
+            crate::memory_limit::for_node(tidemark_host::os::memory_limit(), self.memory_bytes);
         out.gauge("memory_limit_bytes", help, limit)?;
         if let Some(count) = os::open_files() {
             out.gauge("file_handles_used", "File handles of the process", count)?;

@@ -76,14 +76,15 @@ pub fn run_in(
                 );
             }
         }
-        let memory = memory_limit::current(config.memory_bytes);
+        let limit = tidemark_host::os::memory_limit();
+        let memory = memory_limit::for_node(limit, config.memory_bytes);
         let memory = usize::try_from(memory).unwrap_or(usize::MAX);
         let handles = file_handles::raise_limit() / config.nodes_in_process;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let disk = directory.path().space().context("measure the disk")?;
         let machine = Sizes::within(memory, handles, cores).on_disk(disk);
         let budget = Budget::new(config.sizes(machine));
-        memory_limit::apply(&budget, config.memory_bytes);
+        memory_limit::apply(&budget, limit, config.memory_bytes);
         let is_voter = directory.identity().role == Role::Primary;
         let consensus = is_voter.then(ConsensusThreads::start).transpose();
         let consensus = consensus.context("start the threads for consensus")?;
@@ -127,7 +128,7 @@ pub fn run_in(
         tokio::select! {
             never = follow_keys => match never {},
             ended = serve(setup, &directory, &tls, listener, stop) => ended,
-            never = memory_limit::follow(&budget, config.memory_bytes) => match never {},
+            never = memory_limit::follow(&budget, limit, config.memory_bytes) => match never {},
             never = tls.reload_on_change() => match never {},
             never = secrets.reload_on_change() => match never {},
         }
