@@ -1,7 +1,7 @@
 //! Uploads a node's history to its backup, for as long as the node runs.
 //!
 //! 1. A *pass* compares all files with the store and uploads what is missing. Then it removes what has been obsolete for a day
-//!    ([`obsolete_objects`]). There is one pass at the start, and one each day. An erasure is followed by a pass too, which at once
+//!    ([`removal`]). There is one pass at the start, and one each day. An erasure is followed by a pass too, which at once
 //!    removes the objects of the erased databases, and all earlier batches (objects that mix data of many databases).
 //! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must not have
 //!    bytes that the local files could lose in a power failure.
@@ -11,10 +11,11 @@
 //!
 //! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
 
+pub(super) mod removal;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::ops::Range;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,10 +31,9 @@ use super::batch::{Batch, Piece};
 use super::object_names::{
     BATCHES, COMPLETE, COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of,
     is_batch, is_complete_marker, is_ends, is_image, missing, name_prefix, next_run_name,
-    parse_part_name, part_name, split_jurisdiction, upload_order,
+    parse_part_name, part_name, upload_order,
 };
-use super::store::RemovalResult;
-use super::{BackupError, BackupStore, SAME_NAME_PAUSE, ends, io};
+use super::{BackupError, BackupStore, ends, io};
 use crate::Databases;
 use crate::archive::{Archive, ErasedSet, HistoryError, SyncedFiles};
 
@@ -54,12 +54,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The longest backoff while the voter waits for its last upload.
 const BACKOFF_MAX_AT_STOP: Duration = Duration::from_millis(500);
-/// An obsolete object stays this many milliseconds, because a restore may be reading it.
-const REMOVAL_GRACE_MS: u64 = 24 * 3600 * 1000;
-
-/// This many objects are removed together, which is the limit of one S3 request.
-const DELETES_PER_REQUEST: usize = 1000;
-
 /// The reason why the uploader or a round of restore tests has ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TaskError {
@@ -324,96 +318,6 @@ impl Uploader {
         Ok(())
     }
 
-    /// Removes the objects of erased databases and of cancelled moves. After a new erasure, it also removes older batches, which may
-    /// contain erased data. Batches are kept while a restore test is failing, as another database may need them.
-    async fn remove_erased(
-        &mut self,
-        stored: &mut StoredObjects,
-        local_files: &HashSet<String>,
-        erased: &ErasedSet,
-    ) -> Result<(), TaskError> {
-        let gone = stored
-            .files
-            .keys()
-            .filter(|file| !local_files.contains(*file));
-        let mut unwanted = HashSet::new();
-        for database in HashSet::<_>::from_iter(gone.filter_map(|file| database_of(file))) {
-            if erased.databases.contains(&database)
-                || self.databases.is_cancelled_copy(database).await
-            {
-                unwanted.insert(database);
-            }
-        }
-        let is_unwanted =
-            |file: &String| database_of(file).is_some_and(|it| unwanted.contains(&it));
-        let files = stored.files.extract_if(.., |file, _| is_unwanted(file));
-        let mut names = Vec::from_iter(files.flat_map(|(_, parts)| parts).map(|part| part.name));
-        let ends_erasure = erased.number > self.archive.backup_erasure().await?
-            && self.archive.failed_backups().await?.is_empty();
-        if ends_erasure {
-            let batches = stored.batches.extract_if(.., |(name, _)| is_batch(name));
-            names.extend(batches.map(|(name, _)| name));
-            self.archive.count_removal();
-        }
-        let RemovalResult { count, error } = self.remove_while_uploading(names).await?;
-        self.archive
-            .upload_status()
-            .keeps_erased
-            .set(i64::from(count > 0));
-        if let Some(error) = error {
-            tracing::warn!(
-                objects = count,
-                error = with_causes(&error),
-                "the store did not remove objects that have erased data"
-            );
-        } else if ends_erasure && count == 0 {
-            self.archive.save_backup_erasure(erased.number).await?;
-        }
-        Ok(())
-    }
-
-    async fn remove_while_uploading(
-        &mut self,
-        names: Vec<String>,
-    ) -> Result<RemovalResult, TaskError> {
-        let store = self.store.clone();
-        let mut removal = pin!(remove(&store, names));
-        loop {
-            tokio::select! {
-                biased;
-                left = &mut removal => return Ok(left),
-                () = self.wait_for_round() => {}
-            }
-            self.upload_changes().await?;
-        }
-    }
-
-    /// Removes objects that are superseded or too old. It removes none while a database fails its restore test, because an old object
-    /// may be needed to recover it.
-    async fn remove_obsolete(
-        &mut self,
-        stored: StoredObjects,
-        local_files: &HashSet<String>,
-    ) -> Result<(), TaskError> {
-        if !self.archive.failed_backups().await?.is_empty() {
-            tracing::warn!("nothing is removed from the backup: its last proof failed");
-            return Ok(());
-        }
-        let moment = (self.archive.expiry_ms(), self.archive.retention_ms());
-        let old = obsolete_objects(stored, local_files, &mut self.gone, moment);
-        let RemovalResult { count, error } = self.remove_while_uploading(old).await?;
-        let unremoved = &self.archive.upload_status().unremoved;
-        unremoved.set(i64::try_from(count).unwrap_or(i64::MAX));
-        if let Some(error) = error {
-            tracing::warn!(
-                objects = count,
-                error = with_causes(&error),
-                "the store did not remove old objects, so the backup goes on and grows"
-            );
-        }
-        Ok(())
-    }
-
     async fn stored(&self) -> Result<StoredObjects, BackupError> {
         let mut retry = Retry::new(&self.archive);
         let listed = loop {
@@ -666,72 +570,6 @@ impl Uploader {
     }
 }
 
-/// Returns the objects that may be removed at `now_ms`:
-///
-/// - batches and `ends` objects from before this pass, which has uploaded all their content again;
-/// - objects that are older than the retention period, if their local file is missing now and was missing at the last pass too.
-fn obsolete_objects(
-    stored: StoredObjects,
-    local_files: &HashSet<String>,
-    gone: &mut HashSet<String>,
-    (now_ms, retention_ms): (u64, u64),
-) -> Vec<String> {
-    let margin_ms = now_ms.saturating_sub(REMOVAL_GRACE_MS);
-    let horizon_ms = margin_ms.saturating_sub(retention_ms);
-    let batches = stored.batches.into_iter();
-    let mut old: Vec<_> = batches
-        .filter(|(_, written_ms)| *written_ms < margin_ms)
-        .map(|(name, _)| name)
-        .collect();
-    let before = std::mem::take(gone);
-    let files = stored.files.into_iter();
-    for (_, parts) in files.filter(|(file, _)| !local_files.contains(file)) {
-        for Part {
-            name, written_ms, ..
-        } in parts
-        {
-            if written_ms < horizon_ms && before.contains(&name) {
-                old.push(name.clone());
-            }
-            // Keep the object in `gone` even if it is to be removed, because the removal may fail.
-            gone.insert(name);
-        }
-    }
-    old
-}
-
-/// Removes objects, and returns how many remain.
-///
-/// Objects are grouped by store and kind, because S3 object lock may protect some groups only. The rest of a group is skipped once a
-/// request deletes nothing.
-pub(super) async fn remove(store: &BackupStore, names: Vec<String>) -> RemovalResult {
-    let mut kinds: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for name in names {
-        let jurisdiction = split_jurisdiction(&name).0.map(str::to_owned);
-        let kind = kinds.entry((!is_batch(&name), is_ends(&name), jurisdiction));
-        kind.or_default().push(name);
-    }
-    let mut left = RemovalResult::default();
-    for names in kinds.into_values() {
-        left.count += names.len();
-        for some in names.chunks(DELETES_PER_REQUEST) {
-            let mut result = store.remove(some).await;
-            if result.error.as_ref().is_some_and(BackupError::is_transient) {
-                // The newest batch may be less than a second old, and the next pass is at least an hour away.
-                sleep(SAME_NAME_PAUSE).await;
-                result = store.remove(some).await;
-            }
-            let RemovalResult { count, error } = result;
-            left.count -= some.len() - count;
-            left.error = left.error.or(error);
-            if count == some.len() {
-                break;
-            }
-        }
-    }
-    left
-}
-
 /// Backs off between attempts, and meanwhile reports the backup as stopped.
 #[derive(Debug)]
 struct Retry {
@@ -792,37 +630,5 @@ impl Retry {
 async fn back_off(pause: Duration, stopping: &CancellationToken) {
     if stopping.run_until_cancelled(sleep(pause)).await.is_none() {
         sleep(pause.min(BACKOFF_MAX_AT_STOP)).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The backup has the only copy of a file that was lost locally, so it must not be removed early.
-    #[test]
-    fn object_goes_when_its_file_was_gone_for_a_day_and_is_older_than_history_is_kept() {
-        let day = REMOVAL_GRACE_MS;
-        let stored = || {
-            let part = |file: &str, written_ms| Part {
-                name: part_name(file, &(0..5)),
-                range: 0..5,
-                written_ms,
-            };
-            let files = [("here", 0), ("old", 0), ("new", 8 * day)];
-            let files = files.map(|(file, written)| (file.to_owned(), vec![part(file, written)]));
-            StoredObjects {
-                files: files.into(),
-                is_complete: true,
-                batches: [("first", 0), ("late", 10 * day)]
-                    .map(|(name, written_ms)| (name.to_owned(), written_ms))
-                    .into(),
-            }
-        };
-        let local_files = HashSet::from(["here".to_owned()]);
-        let mut gone = HashSet::new();
-        let mut look = || obsolete_objects(stored(), &local_files, &mut gone, (10 * day, 3 * day));
-        assert_eq!(look(), ["first"]);
-        assert_eq!(look(), ["first".to_owned(), part_name("old", &(0..5))]);
     }
 }

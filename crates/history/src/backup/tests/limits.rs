@@ -21,7 +21,7 @@ async fn store_that_allows_one_write_a_second_to_a_name_passes_the_check() {
 async fn objects_that_were_just_written_are_removed() {
     let store = limited(&Arc::default());
     store.create("log/new", "content".into()).await.unwrap();
-    let left = crate::backup::uploader::remove(&store, vec!["log/new".to_owned()]).await;
+    let left = crate::backup::uploader::removal::remove(&store, vec!["log/new".to_owned()]).await;
     assert_eq!(left.count, 0, "{left:?}");
     let listed = store.list().await.unwrap();
     assert!(!listed.iter().any(|(name, _)| is_batch(name)));
