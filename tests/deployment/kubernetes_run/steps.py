@@ -5,12 +5,10 @@ import shlex
 import subprocess
 import time
 
+from checks import Failure, expect, wait_for
+
 # The seconds after which a command or a wait counts as hung, on a busy machine too.
 DEADLINE = 240
-
-
-class Failure(Exception):
-    """A step did not do what it should."""
 
 
 @contextlib.contextmanager
@@ -23,11 +21,6 @@ def step(name):
     finally:
         details = f" ({'; '.join(remarks)})" if remarks else ""
         print(f"{outcome:6} {time.monotonic() - began:4.0f} s  {name}{details}", flush=True)
-
-
-def expect(condition, complaint):
-    if not condition:
-        raise Failure(complaint)
 
 
 def attempt(*command, stdin="", deadline=DEADLINE, **options):
@@ -47,13 +40,4 @@ def run(*command, **options):
 
 
 def wait_until(what, probe, deadline=DEADLINE, pause=1.0):
-    """Returns the first true result of `probe`. A probe that raises Failure or OSError is tried again."""
-    end, last_error = time.monotonic() + deadline, ""
-    while True:
-        try:
-            if result := probe():
-                return result
-        except (Failure, OSError) as error:
-            last_error = f": {error}"
-        expect(time.monotonic() < end, f"waited {deadline} s in vain until {what}{last_error}")
-        time.sleep(pause)
+    return wait_for(what, probe, deadline, pause)

@@ -1,25 +1,17 @@
-"""What all parts share: the kind of failure, commands of the outer machine, and waits with a deadline."""
+"""Commands of the outer machine, and waits, with deadlines that suit an emulated guest."""
 
 import contextlib
 import hashlib
 import os
 import signal
 import subprocess
-import time
 from pathlib import Path
+
+from checks import Failure, expect, wait_for
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 # The seconds after which a wait counts as a hang. The guest may get only a small share of a busy processor.
 PATIENCE = 900
-
-
-class Failure(Exception):
-    """A step did not do what it must."""
-
-
-def expect(condition, complaint):
-    if not condition:
-        raise Failure(complaint)
 
 
 def run(*command, deadline=PATIENCE, folder=None, variables=None):
@@ -40,16 +32,7 @@ def run(*command, deadline=PATIENCE, folder=None, variables=None):
 
 
 def until(what, attempt, deadline=PATIENCE, pause=1.0):
-    """Repeats an attempt until it returns something true without a failure, and returns that."""
-    end, reason = time.monotonic() + deadline, ""
-    while True:
-        try:
-            if result := attempt():
-                return result
-        except (Failure, OSError) as error:
-            reason = f": {error}"
-        expect(time.monotonic() < end, f"waited {deadline} s in vain until {what}{reason}")
-        time.sleep(pause)
+    return wait_for(what, attempt, deadline, pause)
 
 
 def fingerprint(*files):

@@ -5,31 +5,14 @@ import os
 import shutil
 import signal
 import subprocess
-import time
+
+from checks import expect, wait_for
 
 PATIENCE = 90
 
 
-class Failure(Exception):
-    """A step did not do what it must."""
-
-
-def expect(condition, complaint):
-    if not condition:
-        raise Failure(complaint)
-
-
 def until(what, attempt):
-    """Repeats an attempt until it returns something true without a failure."""
-    end, reason = time.monotonic() + PATIENCE, ""
-    while True:
-        try:
-            if attempt():
-                return
-        except (Failure, OSError, http.client.HTTPException) as error:
-            reason = f": {error}"
-        expect(time.monotonic() < end, f"waited {PATIENCE} s in vain until {what}{reason}")
-        time.sleep(0.3)
+    return wait_for(what, attempt, PATIENCE, pause=0.3)
 
 
 def request(port, method, target, headers=None):
