@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
+use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::node::{NodeStatus, Verification};
 use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
@@ -63,6 +64,9 @@ pub struct DatabaseInfo {
     /// Whether deleting and erasing the database are refused.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub delete_protection: bool,
+    /// Whether a transaction is refused if dropping a table costs rows of another.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drop_protection: bool,
     /// What tokens may do while the database is suspended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<DatabaseAccess>,
@@ -243,6 +247,19 @@ impl Client {
     ) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "delete_protection": is_protected });
         let is_set = |it: &DatabaseInfo| it.delete_protection == is_protected;
+        let if_ignored =
+            "was not protected, because its leader runs a version before 0.4.0: upgrade the nodes";
+        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+    }
+
+    /// Sets whether a database refuses a transaction in which dropping a table costs rows of another.
+    pub async fn set_drop_protection(
+        &self,
+        name_or_uuid: &str,
+        is_protected: bool,
+    ) -> Result<DatabaseInfo, Error> {
+        let change = serde_json::json!({ "drop_protection": is_protected });
+        let is_set = |it: &DatabaseInfo| it.drop_protection == is_protected;
         let if_ignored =
             "was not protected, because its leader runs a version before 0.4.0: upgrade the nodes";
         self.edit(name_or_uuid, &change, is_set, if_ignored).await
@@ -509,6 +526,21 @@ impl Client {
             .result()
     }
 
+    /// Returns the plan of a query, and the indexes that would improve it. Nothing runs, so parameters need no values.
+    pub async fn suggest_indexes(
+        &self,
+        name_or_uuid: &str,
+        sql: &str,
+    ) -> Result<IndexAdvice, Error> {
+        let path = format!(
+            "/tidemark/v1/databases/{}/suggest-index",
+            path_segment(name_or_uuid)?
+        );
+        let mut call = self.new_call(Method::POST, path, Effect::None);
+        call.body = Some(serde_json::json!({ "sql": sql }).to_string().into());
+        self.call(&call).await?.result()
+    }
+
     pub(crate) fn new_call(&self, method: Method, path: String, effect: Effect) -> Call {
         Call {
             method,
@@ -526,11 +558,20 @@ impl Client {
 
 /// Rewords the error from a node too old to have the route. The HTTP status alone would suggest a missing database.
 pub(crate) fn explain_old_node(error: Error, doing: &str) -> Error {
-    if !matches!(error, Error::Failed { code: NO_ROUTE, .. }) {
+    explain_missing_route(error, "0.3.0", doing)
+}
+
+/// Like [`explain_old_node`], for a route that nodes have had since `version`.
+pub(crate) fn explain_missing_route(error: Error, version: &str, doing: &str) -> Error {
+    if !is_missing_route(&error) {
         return error;
     }
-    let text = format!("a node runs a version before 0.3.0, which cannot {doing}: upgrade it");
+    let text = format!("a node runs a version before {version}, which cannot {doing}: upgrade it");
     Error::failed(FailureKind::BadRequest, text)
+}
+
+pub(crate) fn is_missing_route(error: &Error) -> bool {
+    matches!(error, Error::Failed { code: NO_ROUTE, .. })
 }
 
 /// Returns the warnings in a successful response. An unreadable body is no error: the request has taken effect.

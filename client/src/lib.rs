@@ -147,9 +147,16 @@ pub use tidemark_protocol::changes::{
 };
 pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
+pub use tidemark_protocol::difference::{
+    CompareQuery, Comparison, ObjectDifference, RowCounts, RowDifference,
+};
 pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase, Remains};
 pub use tidemark_protocol::exact_json::ExactJson;
+pub use tidemark_protocol::history_search::{
+    ChangeKind, ChangedTable, FoundTransaction, HistorySearch, SearchResult,
+};
+pub use tidemark_protocol::index_advice::{IndexAdvice, SuggestedIndex};
 pub use tidemark_protocol::load::{DatabaseLoad, Load, LoadOrder, LoadReport};
 pub use tidemark_protocol::node::{
     DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,

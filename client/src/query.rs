@@ -49,6 +49,12 @@ macro_rules! request_options {
             self
         }
 
+        /// Makes the node refuse the request if it would write, whatever the token may do. Nodes before 0.4.0 ignore this.
+        pub fn read_only(mut self) -> Self {
+            self.options.is_read_only = true;
+            self
+        }
+
         /// Sets the request id, to retry after [`Error::Unknown`], perhaps in another process.
         ///
         /// Only the client that made the first attempt tracks its age. With another client, make sure to retry within ten minutes.

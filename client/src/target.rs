@@ -10,7 +10,9 @@ use serde::ser::SerializeSeq as _;
 use serde::{Serialize, Serializer};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::exact_json::ExactJson;
-use tidemark_protocol::headers::{BOOKMARK, DELIVERED, ON_MISS, READ, REPEATED, SERVED_BY, VALUES};
+use tidemark_protocol::headers::{
+    BOOKMARK, DELIVERED, ON_MISS, READ, READ_ONLY, REPEATED, SERVED_BY, VALUES,
+};
 use tidemark_protocol::{Freshness, OnMiss, RequestId, Statement, Value};
 
 use crate::answer::{Answers, StatementResult};
@@ -27,6 +29,7 @@ pub(crate) struct Options {
     pub(crate) deadline: Option<Duration>,
     pub(crate) on_miss: Option<OnMiss>,
     pub(crate) freshness: Freshness,
+    pub(crate) is_read_only: bool,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -182,6 +185,9 @@ impl Target {
                 OnMiss::Error => "error",
             };
             headers.insert(ON_MISS, HeaderValue::from_static(rule));
+        }
+        if options.is_read_only {
+            headers.insert(READ_ONLY, HeaderValue::from_static("true"));
         }
         if options.freshness != Freshness::Any {
             let mode = options.freshness.to_string();

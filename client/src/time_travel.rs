@@ -3,13 +3,20 @@
 use reqwest::Method;
 use serde::Deserialize;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
+use tidemark_protocol::difference::{CompareQuery, Comparison};
+use tidemark_protocol::history_search::{
+    ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
+};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
 
-use crate::admin::explain_old_node;
+use crate::admin::{explain_missing_route, explain_old_node, is_missing_route};
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::{Call, Effect};
+
+/// The transactions that the first request of a search examines. Each further request examines four times as many.
+const SEARCHED_FIRST: usize = 1000;
 
 /// The result of a restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
@@ -69,6 +76,114 @@ impl Client {
         let mut call = self.history_call(name_or_uuid, &route)?;
         call.deadline = DEADLINE_MAX;
         self.call(&call).await?.result()
+    }
+
+    /// Goes back through the history of a database, and finds transactions by the rows that they changed. It ends after
+    /// `search.limit` matches, or after `search.search` transactions. Each of its requests may take two minutes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: tidemark_client::Client) -> Result<(), tidemark_client::Error> {
+    /// use tidemark_client::{ChangeKind, HistorySearch};
+    ///
+    /// let search = HistorySearch {
+    ///     table: Some("orders".to_owned()),
+    ///     kind: Some(ChangeKind::Delete),
+    ///     min_rows: 100,
+    ///     ..HistorySearch::default()
+    /// };
+    /// for found in client.search_history("shop", &search).await?.transactions {
+    ///     println!("{}: restore {} to undo it", found.entry.time, found.entry.previous_bookmark);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn search_history(
+        &self,
+        name_or_uuid: &str,
+        search: &HistorySearch,
+    ) -> Result<SearchResult, Error> {
+        let (mut all, mut until, mut size) =
+            (SearchResult::default(), search.until, SEARCHED_FIRST);
+        loop {
+            let limit = search.limit - all.transactions.len();
+            let parameters = query_string([
+                ("until", until.map(|it| it.to_string())),
+                ("table", search.table.clone()),
+                ("kind", search.kind.map(|it| it.to_string())),
+                ("min_rows", Some(search.min_rows.to_string())),
+                ("limit", Some(limit.to_string())),
+                (
+                    "search",
+                    Some(size.min(search.search - all.searched).to_string()),
+                ),
+            ]);
+            let mut call = self.history_call(name_or_uuid, &format!("search?{parameters}"))?;
+            call.deadline = DEADLINE_MAX;
+            let mut part: SearchResult = match self.call(&call).await {
+                Err(error)
+                    if is_missing_route(&error)
+                        && !search.filters_rows()
+                        && search.table.is_none() =>
+                {
+                    return self.list_without_rows(name_or_uuid, search).await;
+                }
+                reply => reply
+                    .map_err(|it| explain_missing_route(it, "0.4.0", "search the history"))?
+                    .result()?,
+            };
+            all.transactions.append(&mut part.transactions);
+            all.searched += part.searched;
+            all.searched_back_to = part.searched_back_to.or(all.searched_back_to);
+            (all.next, until) = (part.next, part.next.map(Moment::Bookmark));
+            let has_enough =
+                all.transactions.len() >= search.limit || all.searched >= search.search;
+            if has_enough || part.next.is_none() || part.searched == 0 {
+                return Ok(all);
+            }
+            size = (4 * size).min(SEARCHED_PER_REQUEST_MAX);
+        }
+    }
+
+    /// Answers a search from a node that cannot count rows.
+    async fn list_without_rows(
+        &self,
+        database: &str,
+        search: &HistorySearch,
+    ) -> Result<SearchResult, Error> {
+        let query = HistoryQuery {
+            until: search.until,
+            schema_only: search.kind == Some(ChangeKind::Schema),
+            limit: search.limit,
+        };
+        let entries = self.database_history(database, query).await?;
+        Ok(SearchResult {
+            searched: entries.len(),
+            searched_back_to: entries.last().map(|it| it.time.clone()),
+            next: entries.get(query.limit - 1).map(|it| it.previous_bookmark),
+            transactions: entries.into_iter().map(Into::into).collect(),
+        })
+    }
+
+    /// Compares two states of a database, or a database with another one in the same cell, and changes nothing. The client's
+    /// deadline does not apply: the call waits while the leader makes progress.
+    pub async fn compare_states(
+        &self,
+        name_or_uuid: &str,
+        query: &CompareQuery,
+    ) -> Result<Comparison, Error> {
+        let parameters = query_string([
+            ("from_database", query.from_database.clone()),
+            ("from", query.from.map(|it| it.to_string())),
+            ("to", query.to.map(|it| it.to_string())),
+            ("table", query.table.clone()),
+            ("rows", Some(query.rows.to_string())),
+        ]);
+        let mut call = self.history_call(name_or_uuid, &format!("compare?{parameters}"))?;
+        call.deadline = LONG_WORK_MAX;
+        let reply = self.call(&call).await;
+        reply
+            .map_err(|it| explain_missing_route(it, "0.4.0", "compare two states"))?
+            .result()
     }
 
     /// Reports what a restore of a past state would change in a database, by table, and changes nothing. The client's deadline does
@@ -134,4 +249,14 @@ fn parameter(moment: Moment) -> String {
             format!("timestamp={moment}").replace(' ', "%20")
         }
     }
+}
+
+/// Encodes the parameters that have a value.
+fn query_string<const N: usize>(parameters: [(&str, Option<String>); N]) -> String {
+    let given = parameters
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)));
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(given)
+        .finish()
 }

@@ -57,6 +57,9 @@ pub struct Restrictions {
     /// Whether deleting and erasing the database are refused.
     #[serde(skip_serializing_if = "is_default")]
     pub delete_protection: bool,
+    /// Whether a transaction is refused if dropping a table costs rows of another.
+    #[serde(skip_serializing_if = "is_default")]
+    pub drop_protection: bool,
     /// End users' tokens that were issued before this time are denied access, because they were for an erased database of the same
     /// name. It is in milliseconds since 1970.
     #[serde(skip_serializing_if = "is_default")]
@@ -123,6 +126,10 @@ impl Attributes {
         }
         ancestors.push(self.first_uuid.unwrap_or(uuid));
         Self {
+            restrictions: Restrictions {
+                drop_protection: self.restrictions.drop_protection,
+                ..Restrictions::default()
+            },
             reads: self.reads,
             ancestors,
             // A branch gets its parent's size limit, and with it the bound on growth above that.

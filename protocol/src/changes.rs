@@ -6,13 +6,16 @@ mod request;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use self::cursor::{Cursor, CursorError, Inside};
 pub use self::message::{Change, Column, Event, Message, Row, StreamError};
 pub use self::request::{ChangesRequest, Format, Since, Tables};
-use crate::{Bookmark, DatabaseId, Failure};
+use crate::history_search::ChangedTable;
+use crate::{Bookmark, DatabaseId, Failure, Position};
 
 /// Opens change streams on this node. The caller must check permissions.
 #[async_trait]
@@ -23,6 +26,18 @@ pub trait ChangeSource: Send + Sync + 'static {
         database: DatabaseId,
         request: ChangesRequest,
     ) -> Result<OpenOutcome, Failure>;
+
+    /// Replays the history from the state `from` until it reaches `until`, and counts the rows that each transaction changed, in
+    /// one table or all. Returns the counts by the position after the transaction.
+    async fn count_rows(
+        &self,
+        database: DatabaseId,
+        (from, until): (Position, Position),
+        table: Option<String>,
+    ) -> Result<HashMap<Position, Vec<ChangedTable>>, Failure> {
+        let _ = (database, from, until, table);
+        Ok(HashMap::new())
+    }
 }
 
 impl std::fmt::Debug for dyn ChangeSource {

@@ -16,6 +16,8 @@ pub const DELIVERED: &str = "tidemark-delivered";
 pub const DEADLINE: &str = "tidemark-deadline";
 /// What to do when the contract cannot be met in time: `forward`, `stale` or `error`.
 pub const ON_MISS: &str = "tidemark-on-miss";
+/// `true` refuses the SQL of a query in D1's API if it would write, whatever the token may do.
+pub const READ_ONLY: &str = "tidemark-read-only";
 /// The client's idempotency key, a UUID. Retries with the same id take effect once.
 pub const REQUEST_ID: &str = "tidemark-request-id";
 /// On a retry whose earlier attempt may have run: how long ago that attempt was. See [`crate::Retry`].

@@ -20,7 +20,7 @@ impl IndexAdviceBody {
 }
 
 /// The plan of a text's statements, and the indexes that improve it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct IndexAdvice {
     /// The lines of `EXPLAIN QUERY PLAN` with the existing indexes. Each level is indented by two spaces.
     pub plan: Vec<String>,
@@ -29,7 +29,7 @@ pub struct IndexAdvice {
 }
 
 /// An index that the database does not have.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SuggestedIndex {
     /// The table that gets the index.
     pub table: String,

@@ -68,6 +68,8 @@ impl FromTemplate {
         let replication = ReadReplication::from(template.replicated);
         body.read_replication.get_or_insert(replication);
         let mut create = body.validate()?;
+        create.attributes.restrictions.drop_protection =
+            template.attributes.restrictions.drop_protection;
         create.attributes.template = Some(template.uuid);
         Ok(create)
     }

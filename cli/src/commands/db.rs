@@ -1,11 +1,13 @@
 //! `tidemark db` manages databases. Results go to standard output, and prompts to standard error.
 
 mod backups;
+mod diff;
 mod display;
 mod double_quotes;
 mod edit;
 mod erase;
 mod follow;
+mod history;
 mod moves;
 mod reads;
 mod restore;
@@ -17,11 +19,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 use tidemark_client::{
-    CellId, Client, DatabaseInfo, FailureKind, HistoryQuery, Moment, NewDatabase, Past, Reads,
+    CellId, Client, DatabaseInfo, FailureKind, Moment, NewDatabase, Past, Reads,
 };
 use tidemark_protocol::node::SizeLimit;
 
-pub(crate) use self::display::{history_text, preview_text};
+pub(crate) use self::display::preview_text;
+pub(crate) use self::history::{history_text, lacks_table};
 use super::sizes;
 use crate::access::NodeArgs;
 use crate::output::named;
@@ -31,9 +34,6 @@ use crate::{moment, terminal};
 
 /// The timeout of a request, except for those that process a whole database.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The number of transactions that a history shows by default.
-pub(crate) const HISTORY_LIMIT: u16 = 20;
 
 #[derive(clap::Args, Debug)]
 #[command(mut_args = |flag| flag.global(true))]
@@ -97,8 +97,10 @@ enum Command {
         #[arg(long, value_name = "MOMENT", value_parser = moment::parse)]
         at: Option<Moment>,
     },
-    /// List the last transactions, to find the moment before a mistake
-    History(HistoryArgs),
+    /// List transactions and the rows that they changed, to find the moment before a mistake
+    History(history::Args),
+    /// Show what differs between two states, or between a branch and its parent
+    Diff(diff::Args),
     /// Bring a database back to a past state
     Restore(restore::Args),
 }
@@ -146,21 +148,6 @@ impl OptionalDatabase {
     }
 }
 
-#[derive(clap::Args, Debug)]
-struct HistoryArgs {
-    #[command(flatten)]
-    database: OptionalDatabase,
-    /// Only transactions that created, altered or dropped something
-    #[arg(long)]
-    schema: bool,
-    /// Go back from here: '5m ago', '2026-12-26 09:46', a bookmark or its short form [default: now]
-    #[arg(long, alias = "at", value_name = "MOMENT", value_parser = moment::parse)]
-    until: Option<Moment>,
-    /// Number of transactions, at most 1000
-    #[arg(long, short = 'n', value_name = "COUNT", default_value_t = HISTORY_LIMIT)]
-    limit: u16,
-}
-
 /// The client and options that all `db` subcommands share.
 struct Databases {
     client: Client,
@@ -189,6 +176,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         }
         Command::Branch { database, name, at } => databases.branch(&database, &name, at).await,
         Command::History(args) => databases.history(args).await,
+        Command::Diff(args) => databases.diff(args).await,
         Command::Restore(args) => databases.restore(args).await,
     }
 }
@@ -334,28 +322,6 @@ impl Databases {
             &made,
             format!("created {name} ({}) from {}", made.uuid, source.name),
         )
-    }
-
-    async fn history(&self, args: HistoryArgs) -> anyhow::Result<()> {
-        let info = find_database(&self.client, args.database.name()).await?;
-        let query = HistoryQuery {
-            until: args.until,
-            schema_only: args.schema,
-            limit: args.limit.into(),
-        };
-        let entries = self.client.database_history(&info.uuid, query);
-        let entries = with_spinner("reading the history", entries).await?;
-        self.print(&entries, history_text(&entries, args.schema))?;
-        if !self.json && !entries.is_empty() {
-            let restore = self
-                .nodes
-                .command_line(&["db", "restore", &info.name, "--to", "BEFORE"]);
-            terminal::note!("to undo a transaction and all later ones: {restore}");
-            if entries.len() == query.limit {
-                terminal::note!("to look further back: --schema, --until MOMENT or --limit COUNT");
-            }
-        }
-        Ok(())
     }
 
     /// Prompts for confirmation, and fails unless the answer is yes. Skipped if standard input is not a terminal.

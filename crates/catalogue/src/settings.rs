@@ -211,12 +211,18 @@ pub fn set_delete_protection(database: LocalId, is_protected: bool) -> [Statemen
     patch_attributes(database, &patch)
 }
 
-/// Returns the statements that merge `patch` into a database's attributes. A null in it removes the field.
+/// Returns the statements that turn a database's drop protection on or off.
+pub fn set_drop_protection(database: LocalId, is_protected: bool) -> [Statement; 2] {
+    let patch = serde_json::json!({ "drop_protection": is_protected.then_some(true) });
+    patch_attributes(database, &patch)
+}
+
 /// Returns the statements that set or remove a database's [`Oversize`].
 pub fn set_oversize(database: LocalId, oversize: Option<Oversize>) -> [Statement; 2] {
     patch_attributes(database, &serde_json::json!({ "oversize": oversize }))
 }
 
+/// Returns the statements that merge `patch` into a database's attributes. A null in it removes the field.
 fn patch_attributes(database: LocalId, patch: &serde_json::Value) -> [Statement; 2] {
     let sql = "UPDATE settings SET value = json_patch(value, ?) WHERE key = ?";
     [

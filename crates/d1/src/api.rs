@@ -10,6 +10,7 @@ use tidemark_gateway::routing::{
     Entry, delete, get, methods_and_paths, patch, post, put, router_of, with_fallbacks,
 };
 use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig, SigningKey};
+use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::cluster::REPLICAS_PATH;
 use tidemark_protocol::erasure::REMAINS_PATH;
 use tidemark_protocol::load::LOAD_PATH;
@@ -19,6 +20,7 @@ use crate::admin::map::CellMaps;
 use crate::admin::{
     audit, copies, erasure, index_advice, load, matching, replicas, revocation, status, usage,
 };
+use crate::time_travel::{compare, search};
 use crate::transfer::{download, export, import, upload};
 use crate::transfer_state::Transfers;
 use crate::{
@@ -34,6 +36,7 @@ pub(crate) struct D1Gateway {
     #[deref]
     gateway: Arc<Gateway>,
     pub(crate) maps: CellMaps,
+    pub(crate) changes: Option<Arc<dyn ChangeSource>>,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) signing_key: Option<Arc<SigningKey>>,
     /// The base URL that this node advertises, if it has one.
@@ -45,6 +48,7 @@ pub fn start(gateway: &Arc<Gateway>, config: &GatewayConfig) -> Arc<dyn Api> {
     Arc::new(D1Gateway {
         gateway: Arc::clone(gateway),
         maps: CellMaps::default(),
+        changes: config.changes.clone(),
         transfers: Transfers::new(Arc::clone(&gateway.transfer_resources)),
         signing_key: config.signing_key.clone(),
         url: config.urls.first().cloned(),
@@ -106,6 +110,11 @@ fn entries() -> Vec<Entry<D1Gateway>> {
         get(
             databases!("/{database}/time_travel/history"),
             time_travel::history,
+        ),
+        get(databases!("/{database}/time_travel/search"), search::search),
+        get(
+            databases!("/{database}/time_travel/compare"),
+            compare::compare,
         ),
         post(
             databases!("/{database}/time_travel/restore_if"),

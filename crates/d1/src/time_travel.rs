@@ -1,11 +1,15 @@
 //! Time travel: finds the bookmark of a past state, restores it, or creates a database from it. Only the leader can do
 //! this, and other nodes forward.
 
+pub(crate) mod compare;
+pub(crate) mod search;
+
 use axum::extract::{Query, Request};
 use axum::http::Uri;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
@@ -59,7 +63,7 @@ pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Reque
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let database = paths::database(path)?;
-        let asked = query_params(&head.uri)?;
+        let asked: Parameters = query_params(&head.uri)?;
         let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
         match past_state(bookmark, asked.timestamp)? {
             None => current_bookmark(&gateway, caller, &head, &database).await,
@@ -117,7 +121,7 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
-        let asked = query_params(&head.uri)?;
+        let asked: Parameters = query_params(&head.uri)?;
         let limit = asked.limit.as_deref();
         let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
         let query = HistoryQuery {
@@ -156,7 +160,7 @@ async fn restore_with(
     let caller = &gateway.caller(Route::TimeTravel, &head);
     let work = async {
         let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let mut asked = query_params(&head.uri)?;
+        let mut asked: Parameters = query_params(&head.uri)?;
         let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
         let if_newest = match (asked.if_bookmark.take(), has_condition) {
             (Some(text), true) => Some(
@@ -356,8 +360,8 @@ pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request
     gateway.answer(caller, &head, work).await
 }
 
-fn query_params(uri: &Uri) -> Result<Parameters, Failure> {
-    let query = Query::<Parameters>::try_from_uri(uri);
+fn query_params<P: DeserializeOwned>(uri: &Uri) -> Result<P, Failure> {
+    let query = Query::<P>::try_from_uri(uri);
     query
         .map(|Query(asked)| asked)
         .map_err(|rejection| malformed(&rejection.body_text()))
@@ -391,6 +395,21 @@ fn past_state(bookmark: Option<String>, time: Option<String>) -> Result<Option<M
             Err(invalid_property("bookmark, timestamp", reason))
         }
     }
+}
+
+/// Reads a number from 0 to `max` from the query string. It is 0 if it is missing.
+fn count(property: &str, text: Option<&str>, max: usize) -> Result<usize, Failure> {
+    let text = text.unwrap_or("0");
+    let invalid = || {
+        invalid_property(
+            property,
+            format!("'{text}' is not a number from 0 to {max}"),
+        )
+    };
+    text.parse()
+        .ok()
+        .filter(|it| *it <= max)
+        .ok_or_else(invalid)
 }
 
 /// Parses a moment. `property` names the value in errors.

@@ -394,6 +394,7 @@ impl Owner {
             pages_known: &|| pages,
             seq_known: &|| seq,
             before_statement: &|| release_savepoints(&wal),
+            has_drop_protection: &self.drop_protection(),
             stays_open: false,
         };
         script.create_sequence_table(self.sql.connection(), rights)?;

@@ -18,6 +18,7 @@ pub(crate) mod cache_metrics;
 mod client_state;
 mod compile;
 mod double_quotes;
+mod drop_check;
 mod errors;
 mod foreign_keys;
 mod internal;
@@ -47,6 +48,7 @@ use tidemark_protocol::sql::Carry;
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
+use self::drop_check::DropCheck;
 use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
 pub use self::purpose::Purpose;
@@ -88,6 +90,8 @@ pub(crate) struct RunOptions<'a> {
     pub(crate) seq_known: &'a dyn Fn() -> Seq,
     /// Called before each statement, when none runs and there is no savepoint.
     pub(crate) before_statement: &'a dyn Fn(),
+    /// Returns whether the database refuses a transaction in which dropping a table costs rows of another.
+    pub(crate) has_drop_protection: &'a dyn Fn() -> bool,
     /// The transaction stays open after the statements, and may have savepoints.
     pub(crate) stays_open: bool,
 }
@@ -103,6 +107,7 @@ impl<'a> RunOptions<'a> {
             pages_known: &|| 0,
             seq_known: &|| Seq::ZERO,
             before_statement: &|| (),
+            has_drop_protection: &|| false,
             stays_open: false,
         }
     }
@@ -160,6 +165,8 @@ pub(crate) struct Sql {
     /// A statement has changed the schema since [`Sql::take_schema_change`].
     has_changed_schema: bool,
     purpose: Purpose,
+    /// The check of this transaction's `DROP TABLE` statements, once it has begun.
+    drop_check: Option<Box<DropCheck>>,
     cache_kib: u32,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
@@ -220,6 +227,7 @@ impl Sql {
             rows_read: 0,
             has_changed_schema: false,
             purpose: Purpose::default(),
+            drop_check: None,
             cache_kib,
             loaded_schema_bytes: None,
             cached_for_schema: None,
@@ -257,9 +265,10 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "turn foreign keys off"))
     }
 
-    /// Forgets the last transaction's savepoints and purpose. Call this when a transaction has begun.
+    /// Forgets the last transaction's savepoints, purpose and dropped tables. Call this when a transaction has begun.
     pub(crate) fn forget_last_transaction(&mut self) {
         (self.has_savepoints, self.purpose) = (false, Purpose::default());
+        self.drop_check = None;
     }
 
     /// Returns what the statements of the last transaction were for.
@@ -342,8 +351,8 @@ impl Sql {
                 count => Ok(count),
             })
             .and_then(|count| {
-                if let Some(check) = run.drop_check.take() {
-                    check.finish(&self.connection, count - 1)?;
+                if !options.stays_open {
+                    self.check_drops(count - 1)?;
                 }
                 let unchecked = options.access == Access::Write
                     && run.skipped_foreign_keys
@@ -355,6 +364,7 @@ impl Sql {
                 Ok(count)
             });
         self.connection.clear_limits();
+        self.drop_check.take_if(|_| !options.stays_open);
         let mut result = result.map(|count| RunOutcome {
             count,
             is_dry_run: run.is_dry_run,

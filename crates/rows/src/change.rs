@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use tidemark_protocol::ValueRef;
+use tidemark_protocol::difference::RowCounts;
 use tidemark_protocol::layout::Layout;
 
 /// SQLite's names for the rowid. A column with the same name shadows one.
@@ -50,6 +51,24 @@ pub enum Change<'a> {
         after: Row<'a>,
     },
     Delete(Row<'a>),
+}
+
+impl Change<'_> {
+    /// Adds a changed row to `counts`, and returns the number of its kind. Returns `None` for the change of a whole table.
+    pub(crate) fn count_in(self, counts: &mut RowCounts) -> Option<u64> {
+        let count = match self {
+            Self::Read(_) | Self::Create(_) => &mut counts.inserted,
+            Self::Update { .. } => &mut counts.updated,
+            Self::Delete(_) => &mut counts.deleted,
+            Self::Drop(_)
+            | Self::Rename { .. }
+            | Self::Truncate(_)
+            | Self::Schema { .. }
+            | Self::Touched(_) => return None,
+        };
+        *count += 1;
+        Some(*count)
+    }
 }
 
 /// A table in one state.

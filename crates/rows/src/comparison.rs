@@ -1,27 +1,29 @@
-//! Counts the rows and schema objects that differ between a database's present state and a past one, to preview a restore.
+//! Finds the rows and schema objects that differ between two states. The first is called `then` and the second `now`.
 //!
-//! Tables are matched by name only, and compared on the columns that both states have. Rows are matched by rowid, or by primary key
-//! in a WITHOUT ROWID table. In a virtual table, or if the kind of key has changed, rows are matched by all their values.
+//! Tables are matched by name only, and compared on the columns that both states have. Rows are matched by primary key if both
+//! states have the same one, and otherwise by rowid. Rows that have neither in both states are matched by all their values.
 //!
-//! Usually only the present state's interior pages and the differing leaves are read. If an overflow page differs but its leaf does
-//! not, all leaves of the present state are scanned to find that leaf.
+//! Usually only the interior pages of `now` and the differing leaves are read. If an overflow page differs but its leaf does
+//! not, all leaves of `now` are scanned to find that leaf.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 
+use tidemark_protocol::difference::{ObjectDifference, RowCounts};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::layout::Layout;
-use tidemark_protocol::node::{Difference, SchemaChange};
+use tidemark_protocol::node::SchemaEditKind;
 use tidemark_protocol::{PageNo, ValueRef};
 
 use crate::change::{Change, Table};
 use crate::cursor::Rows;
 use crate::decoder::KEY_BYTES_MAX;
 use crate::error::{Error, Result};
+use crate::listing::Listing;
 use crate::pages::{Pager, Pages};
 use crate::pairing::report_rows;
 use crate::record::append_to_key;
-use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, extends};
+use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, extends, vector_tables};
 use crate::table_pair::{States, TablePair};
 use crate::walk::{PageMap, Walk};
 
@@ -34,6 +36,22 @@ pub trait Queryable: Pages {
     fn select(&self, sql: &str, take: &mut dyn FnMut(ValueRef<'_>)) -> bool;
 }
 
+/// What a comparison looks at, and what it lists.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Detail<'a> {
+    /// The name of the only object to compare, in any case.
+    pub table: Option<&'a str>,
+    /// How many inserted, updated and deleted rows to list for each table.
+    pub rows: usize,
+}
+
+/// The result of [`compare_pages`].
+pub(crate) struct Compared {
+    pub(crate) differences: Vec<ObjectDifference>,
+    /// The virtual tables that may differ, and whose rows only SQL could have counted.
+    pub(crate) uncounted: Vec<String>,
+}
+
 /// Lists the tables, indexes, views and triggers that differ, by kind and name. `differing` must have every page that is in both
 /// states and differs.
 pub fn compare(
@@ -41,69 +59,111 @@ pub fn compare(
     then: &dyn Queryable,
     differing: &[PageNo],
     layouts: &dyn Layouts,
-) -> Result<Vec<Difference>> {
-    // The present state serves as `old`: the walk needs a page map of its starting state, and the present is cheaper to read.
+    detail: Detail<'_>,
+) -> Result<Vec<ObjectDifference>> {
+    let known = (layouts, &mut Schema::default());
+    let compared = compare_pages([now, then], Some([now, then]), differing, known, detail)?;
+    Ok(compared.differences)
+}
+
+/// Like [`compare`], for states that may be unable to run SQL. It reuses the layouts in `known`, and leaves those of `now` there.
+pub(crate) fn compare_pages(
+    [now, then]: [&dyn Pages; 2],
+    sql: Option<[&dyn Queryable; 2]>,
+    differing: &[PageNo],
+    (layouts, known): (&dyn Layouts, &mut Schema),
+    detail: Detail<'_>,
+) -> Result<Compared> {
+    // `now` serves as `old`: the walk needs a page map of its starting state, and the present is cheaper to read than the past.
     let states = States {
         old: Pager::new(now),
         new: Pager::new(then),
     };
     let (present, past) = (read_objects(&states.old)?, read_objects(&states.new)?);
-    let is_wanted = |table: &Object| !table.is_sqlite_internal();
-    let present_schema = Schema::new(&present, is_wanted, &Schema::default(), layouts)?;
-    let past_schema = Schema::new(&past, is_wanted, &present_schema, layouts)?;
+    let of_vectors = &vector_tables(&present) | &vector_tables(&past);
+    let is_wanted = |object: &Object| {
+        let name = &object.name;
+        !object.is_sqlite_internal()
+            && !of_vectors.contains(&name.to_ascii_lowercase())
+            && detail.table.is_none_or(|it| it.eq_ignore_ascii_case(name))
+    };
+    *known = Schema::new(&present, is_wanted, known, layouts)?;
+    let present_schema = &*known;
+    let past_schema = Schema::new(&past, is_wanted, present_schema, layouts)?;
 
     let differing: Vec<_> = differing.iter().map(|page| page.0).collect();
-    let mut map = map(&states.old, &present, &present_schema, &differing)?;
+    let mut map = map(&states.old, &present, present_schema, &differing)?;
     let mut walk = Walk::new(&mut map, states.old.count.max(states.new.count));
     walk.mark(&differing);
-    let mut pairs = TablePair::all(&present_schema, &past_schema, false);
+    let mut pairs = TablePair::all(present_schema, &past_schema, false);
     let shared: Vec<_> = pairs.iter_mut().map(SharedColumns::of).collect();
     TablePair::walk_all(&mut pairs, &mut walk, &states)?;
 
-    // An `fts5vocab` table has no pages and derives from another virtual table, so compare it if any virtual table changed.
-    let mut is_any_touched = false;
+    // An `fts5vocab` table has no pages and derives from another virtual table, so compare it if any virtual table may have changed.
+    let mut is_any_touched = detail.table.is_some();
     for pair in pairs
         .iter()
         .filter(|pair| pair.table.layout.shadows.is_some())
     {
         is_any_touched = is_any_touched || pair.is_touched(&states)?;
     }
-    let mut found = compare_non_tables(&present, &past);
+    let mut found = compare_non_tables([&present, &past], is_wanted);
+    let (mut uncounted, mut listing) = (Vec::new(), Listing::new(detail.rows));
     for (pair, shared) in pairs.iter().zip(&shared) {
         let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
         let mut difference = difference("table", &pair.table.name, texts);
-        let may_show_change = is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty());
-        if difference.schema == SchemaChange::Same
-            && !may_show_change
-            && !pair.is_touched(&states)?
-        {
+        let may_show_change =
+            sql.is_some() && is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty());
+        let is_touched = difference.schema.is_some() || pair.is_touched(&states)?;
+        if !is_touched && !may_show_change {
             continue;
         }
         let (old, new) = pair.rows(&states);
-        let (old, new) = (
-            Rows {
-                table: &shared.now,
-                ..old
-            },
-            Rows {
-                table: &shared.then,
-                ..new
-            },
-        );
-        if shared.has_key {
-            count_row_differences(old, new, pair.keeps_rows.then_some(&walk), &mut difference)?;
-        } else {
-            let sides = [pair.old.map(|_| (now, old)), pair.new.map(|_| (then, new))];
-            count_keyless_differences(sides, &mut difference)?;
+        let sides = [(pair.old, old, &shared.now), (pair.new, new, &shared.then)];
+        let sides = sides.map(|(stored, rows, table)| stored.map(|_| Rows { table, ..rows }));
+        let mut note = |change: Change<'_>| {
+            listing.note(change, &mut difference);
+            Ok(())
+        };
+        match sides {
+            [Some(now), Some(then)] if shared.has_key => {
+                let walk = pair.keeps_rows.then_some(&walk);
+                report_rows(now, then, walk, KEY_BYTES_MAX, &mut |it| note(reversed(it)))?;
+            }
+            [Some(rows), None] if pair.table.has_rows() => {
+                rows.for_each(|row| note(Change::Create(row)))?;
+            }
+            [None, Some(rows)] if pair.table.has_rows() => {
+                rows.for_each(|row| note(Change::Delete(row)))?;
+            }
+            _ if sql.is_none() && sides.iter().flatten().any(|it| !it.table.has_rows()) => {
+                uncounted.push(difference.name.clone());
+            }
+            _ => difference.counts = count_keyless_differences(sides, sql)?,
         }
-        found.push(difference);
+        if !difference.differs_only_in_index() || (is_touched && !pair.table.has_rows()) {
+            found.push(difference);
+        }
     }
-    found.retain(|it| {
-        it.schema != SchemaChange::Same
-            || it.rows_only_now + it.rows_only_then + it.rows_changed > 0
-    });
     found.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
-    Ok(found)
+    Ok(Compared {
+        differences: found,
+        uncounted,
+    })
+}
+
+/// Turns a change from `now` to `then` into the change from `then` to `now`.
+fn reversed(change: Change<'_>) -> Change<'_> {
+    if let Change::Update { before, after } = change {
+        let (before, after) = (after, before);
+        Change::Update { before, after }
+    } else if let Change::Create(row) = change {
+        Change::Delete(row)
+    } else if let Change::Delete(row) = change {
+        Change::Create(row)
+    } else {
+        change
+    }
 }
 
 fn read_objects(pager: &Pager<'_>) -> Result<Vec<Object>> {
@@ -132,12 +192,15 @@ fn map(
 }
 
 /// Compares indexes, views and triggers by their text.
-fn compare_non_tables(present: &[Object], past: &[Object]) -> Vec<Difference> {
+fn compare_non_tables(
+    states: [&[Object]; 2],
+    is_wanted: impl Fn(&Object) -> bool,
+) -> Vec<ObjectDifference> {
     let mut texts = BTreeMap::<_, [Option<&str>; 2]>::new();
-    for (side, objects) in [present, past].into_iter().enumerate() {
+    for (side, objects) in states.into_iter().enumerate() {
         for it in objects
             .iter()
-            .filter(|it| it.kind != "table" && !it.is_sqlite_internal())
+            .filter(|it| it.kind != "table" && is_wanted(it))
         {
             texts.entry((&it.kind, &it.name)).or_default()[side] = Some(&it.sql);
         }
@@ -145,22 +208,24 @@ fn compare_non_tables(present: &[Object], past: &[Object]) -> Vec<Difference> {
     texts
         .into_iter()
         .map(|((kind, name), texts)| difference(kind, name, texts))
+        .filter(|it| it.schema.is_some())
         .collect()
 }
 
-fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> Difference {
-    Difference {
+fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> ObjectDifference {
+    let if_changed = |sql: Option<&str>| sql.filter(|_| now != then).map(str::to_owned);
+    ObjectDifference {
         kind: kind.to_owned(),
         name: name.to_owned(),
         schema: match (now, then) {
-            (None, _) => SchemaChange::OnlyThen,
-            (_, None) => SchemaChange::OnlyNow,
-            _ if now == then => SchemaChange::Same,
-            _ => SchemaChange::Changed,
+            (None, _) => Some(SchemaEditKind::Dropped),
+            (_, None) => Some(SchemaEditKind::Created),
+            _ => (now != then).then_some(SchemaEditKind::Altered),
         },
-        rows_only_now: 0,
-        rows_only_then: 0,
-        rows_changed: 0,
+        sql_before: if_changed(then),
+        sql_after: if_changed(now),
+        counts: RowCounts::default(),
+        rows: Vec::new(),
     }
 }
 
@@ -175,7 +240,11 @@ impl SharedColumns {
     /// Projects both versions of a table onto their common columns. Also sets `pair.keeps_rows`.
     fn of(pair: &mut TablePair<'_>) -> Self {
         let (Some(now), Some(then)) = (pair.old, pair.new) else {
-            let table = project(pair.table, &[]);
+            // Rows that SQL reads are only counted, which needs no column.
+            let table = match pair.table.has_rows() {
+                true => pair.table.clone(),
+                false => project(pair.table, &[]),
+            };
             return Self {
                 now: table.clone(),
                 then: table,
@@ -185,18 +254,15 @@ impl SharedColumns {
         let (one, other) = (&now.table.layout, &then.table.layout);
         let (ones, others) = match_columns(one, other);
         let (mut now, mut then) = (project(&now.table, &ones), project(&then.table, &others));
-        let mut has_key = one.is_without_rowid == other.is_without_rowid
-            && one.shadows.is_none()
-            && other.shadows.is_none();
-        if one.is_without_rowid {
-            let key = one
-                .key
-                .iter()
-                .filter_map(|at| ones.iter().position(|it| it == at));
-            let key: Vec<_> = key.filter(|at| other.key.contains(&others[*at])).collect();
-            has_key &= key.len() == one.key.len() && key.len() == other.key.len();
+        let key = (one.key.iter()).filter_map(|at| ones.iter().position(|it| it == at));
+        let key: Vec<_> = key.filter(|at| other.key.contains(&others[*at])).collect();
+        let has_same_key =
+            !key.is_empty() && key.len() == one.key.len() && key.len() == other.key.len();
+        if has_same_key {
             (now.layout.key, then.layout.key) = (key.clone(), key);
         }
+        let has_rowids = !one.is_without_rowid && !other.is_without_rowid;
+        let has_key = now.has_rows() && then.has_rows() && (has_same_key || has_rowids);
         pair.keeps_rows = now.has_rows() == then.has_rows() && extends(&now.layout, &then.layout);
         Self { now, then, has_key }
     }
@@ -248,32 +314,19 @@ fn project(table: &Table, columns: &[usize]) -> Table {
     }
 }
 
-fn count_row_differences(
-    now: Rows<'_>,
-    then: Rows<'_>,
-    walk: Option<&Walk<'_>>,
-    counts: &mut Difference,
-) -> Result<()> {
-    report_rows(now, then, walk, KEY_BYTES_MAX, &mut |change| {
-        counts.rows_only_now += u64::from(matches!(change, Change::Delete(_)));
-        counts.rows_only_then += u64::from(matches!(change, Change::Create(_)));
-        counts.rows_changed += u64::from(matches!(change, Change::Update { .. }));
-        Ok(())
-    })
-}
-
-/// Counts the differing rows of a table without a key, which may have duplicates. `sides` is the present and the past state.
+/// Counts the differing rows of a table without a key, which may have duplicates. `sides` has its rows now and then.
 fn count_keyless_differences(
-    sides: [Option<(&dyn Queryable, Rows<'_>)>; 2],
-    counts: &mut Difference,
-) -> Result<()> {
+    sides: [Option<Rows<'_>>; 2],
+    sql: Option<[&dyn Queryable; 2]>,
+) -> Result<RowCounts> {
+    let mut counts = RowCounts::default();
     // Each pass handles the hashes with `hash % divisor == remainder`. A pass with too many is split in two.
     let mut passes = vec![(0, 1_u64)];
     while let Some((remainder, divisor)) = passes.pop() {
         let mut surplus = HashMap::<u64, i64>::new();
-        for (side, sign) in sides.into_iter().zip([1, -1]) {
-            let Some((state, rows)) = side else { continue };
-            hash_rows(state, rows, |hash| {
+        for (side, sign) in [(0, 1), (1, -1)] {
+            let Some(rows) = sides[side] else { continue };
+            hash_rows(sql.map(|states| states[side]), rows, |hash| {
                 if hash % divisor == remainder && surplus.len() <= HASHES_MAX {
                     *surplus.entry(hash).or_default() += sign;
                 }
@@ -284,14 +337,18 @@ fn count_keyless_differences(
             continue;
         }
         for count in surplus.into_values() {
-            counts.rows_only_now += count.max(0).unsigned_abs();
-            counts.rows_only_then += count.min(0).unsigned_abs();
+            counts.inserted += count.max(0).unsigned_abs();
+            counts.deleted += count.min(0).unsigned_abs();
         }
     }
-    Ok(())
+    Ok(counts)
 }
 
-fn hash_rows(state: &dyn Queryable, rows: Rows<'_>, mut take: impl FnMut(u64)) -> Result<()> {
+fn hash_rows(
+    state: Option<&dyn Queryable>,
+    rows: Rows<'_>,
+    mut take: impl FnMut(u64),
+) -> Result<()> {
     let columns = &rows.table.layout.columns;
     let (mut bytes, mut taken) = (Vec::new(), 0);
     // Each row ends with an extra NULL, so that a row without columns is counted too.
@@ -319,7 +376,7 @@ fn hash_rows(state: &dyn Queryable, rows: Rows<'_>, mut take: impl FnMut(u64)) -
     let names: String = columns.iter().map(|it| quoted(&it.name) + ", ").collect();
     let sql = format!("SELECT {names}NULL FROM {}", quoted(&rows.table.name));
     state
-        .select(&sql, &mut add)
+        .is_some_and(|state| state.select(&sql, &mut add))
         .then_some(())
         .ok_or(Error::Stopped)
 }

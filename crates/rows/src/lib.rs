@@ -21,13 +21,16 @@
 //!
 //! `decoder` has the main path. `schema` reads the tables, and `table_pair` matches those of two states, which `renames` checks.
 //! `walk` finds the cells that may differ, and `pairing` matches their rows. `node` and `record` parse SQLite's file format.
-//! `comparison` uses the same parts to count rows.
+//! `comparison` uses the same parts to compare any two states, and `listing` writes their rows. `counter` counts the rows of each
+//! transaction.
 
 mod change;
 mod comparison;
+mod counter;
 mod cursor;
 mod decoder;
 mod error;
+mod listing;
 mod node;
 mod pages;
 mod pairing;
@@ -44,7 +47,8 @@ mod tests;
 mod walk;
 
 pub use change::{Change, Row, Sink, Table};
-pub use comparison::{Queryable, compare};
+pub use comparison::{Detail, Queryable, compare};
+pub use counter::Counter;
 pub use decoder::{Decoder, Options};
 pub use error::Error;
 pub use pages::{LONG_RECORD_BYTES, Pages};

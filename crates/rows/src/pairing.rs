@@ -144,7 +144,10 @@ impl<'a> Merge<'a> {
             rights,
             uses_keys: candidate.is_some()
                 && !layout.key.is_empty()
-                && layout.rowid_alias.is_none(),
+                && layout
+                    .rowid_alias
+                    .and(right.table.layout.rowid_alias)
+                    .is_none(),
             candidate,
             walk,
             key: Vec::new(),

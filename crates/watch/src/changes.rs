@@ -33,10 +33,12 @@ mod long_rows;
 mod metrics;
 mod pages;
 pub mod past;
+mod row_counts;
 mod selection;
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -46,7 +48,8 @@ use tidemark_host::Threads;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, OpenOutcome};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{DatabaseId, Failure};
+use tidemark_protocol::history_search::ChangedTable;
+use tidemark_protocol::{DatabaseId, Failure, Position};
 
 pub use self::config::ChangesConfig;
 use self::consumer::Consumer;
@@ -103,6 +106,15 @@ impl ChangeSource for Changes {
             Err(Stop::Forward(forward)) => Ok(OpenOutcome::Forward(forward)),
             Err(Stop::Failed(failure)) => Err(failure),
         }
+    }
+
+    async fn count_rows(
+        &self,
+        database: DatabaseId,
+        states: (Position, Position),
+        table: Option<String>,
+    ) -> Result<HashMap<Position, Vec<ChangedTable>>, Failure> {
+        row_counts::count(&self.context, database, states, table).await
     }
 }
 

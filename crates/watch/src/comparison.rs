@@ -1,8 +1,9 @@
-//! Compares the present state of a database with a past one, for the preview of a restore.
+//! Compares two states, of one database or of two.
 //!
 //! The hashes of both states show which pages differ, and [`tidemark_rows::compare`] counts the rows in those.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
@@ -10,11 +11,11 @@ use std::time::Instant;
 
 use tidemark_engine::{Control, Database, ReadError, View, table_layout};
 use tidemark_host::budget::{Holder, Pool};
-use tidemark_protocol::node::Difference;
+use tidemark_protocol::difference::ObjectDifference;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position, ValueRef};
-use tidemark_rows::{Pages, Queryable, compare};
+use tidemark_rows::{Detail, Pages, Queryable, compare};
 
 use crate::changes::past::differing_pages;
 
@@ -27,13 +28,22 @@ pub enum CompareError {
     Decode(#[from] tidemark_rows::Error),
 }
 
-/// Returns the position of `present`, and its differences from `past`. Fails when the deadline passes or `is_wanted` returns false.
+/// One side of a comparison.
+#[derive(Clone, Copy, Debug)]
+pub struct ComparedState<'a> {
+    pub database: &'a Arc<Database>,
+    /// The page hashes of a past state. A database in use knows its own.
+    pub hashes: Option<&'a [u64]>,
+}
+
+/// Returns the positions at which the two states were read, and what leads from the first to the second. Fails when the deadline
+/// passes or `is_wanted` returns false.
 pub fn differences(
-    present: &Arc<Database>,
-    (past, past_hashes): (&Arc<Database>, &[u64]),
+    [from, to]: [ComparedState<'_>; 2],
+    detail: Detail<'_>,
     deadline: Instant,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<(Position, Vec<Difference>), CompareError> {
+) -> Result<([Position; 2], Vec<ObjectDifference>), CompareError> {
     let error = &Cell::new(None);
     let open = |database: &Arc<Database>| -> Result<_, ReadError> {
         database.position().ok_or(ReadError::Damaged {
@@ -47,12 +57,21 @@ pub fn differences(
             error,
         })
     };
-    let (now, then) = (open(present)?, open(past)?);
-    let differing = differing_pages(past_hashes, &now.view.known_hashes());
-    let found = compare(&now, &then, &differing, &table_layout);
+    let (now, then) = (open(to.database)?, open(from.database)?);
+    let [old, new] = [(from, &then), (to, &now)].map(|(state, opened)| match state.hashes {
+        Some(hashes) => Cow::Borrowed(hashes),
+        None => Cow::Owned(opened.view.known_hashes()),
+    });
+    let found = compare(
+        &now,
+        &then,
+        &differing_pages(&old, &new),
+        &table_layout,
+        detail,
+    );
     match error.take() {
         Some(error) => Err(error.into()),
-        None => Ok((now.view.position(), found?)),
+        None => Ok(([then.view.position(), now.view.position()], found?)),
     }
 }
 

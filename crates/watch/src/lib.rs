@@ -9,6 +9,7 @@ mod queries;
 mod testing;
 
 pub use changes::{Changes, ChangesConfig};
-pub use comparison::{CompareError, differences};
+pub use comparison::{CompareError, ComparedState, differences};
 pub use copies::{Copies, CopyInfo, OpenCopy};
 pub use queries::{Queries, QueriesConfig};
+pub use tidemark_rows::Detail;

@@ -461,7 +461,7 @@ impl Databases {
         threads.run(Box::new(move || drop(value)));
     }
 
-    /// Returns the permit that an export or a restore preview holds, because it may read a whole database.
+    /// Returns the permit that an export or a comparison holds, because it may read a whole database.
     pub(crate) fn begin_export(&self) -> Result<Reservation, Failure> {
         export_permit(&self.context.environment.budget, "exports and previews")
     }

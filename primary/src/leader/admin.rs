@@ -121,6 +121,10 @@ impl Leader<'_> {
                 info.restrictions.delete_protection = is_protected;
                 statements.extend(settings::set_delete_protection(database, is_protected));
             }
+            if let Some(is_protected) = edit.drop_protection {
+                info.restrictions.drop_protection = is_protected;
+                statements.extend(settings::set_drop_protection(database, is_protected));
+            }
             if edit.access.is_some() || edit.rotates_tokens {
                 let restrictions = &mut info.restrictions;
                 let wanted = edit
@@ -229,6 +233,7 @@ mod tests {
             unless_access: None,
             rotates_tokens: false,
             delete_protection: None,
+            drop_protection: None,
             reads: None,
         };
         let (gave, deleted, edited) = tokio::join!(

@@ -10,6 +10,7 @@
 
 mod admin;
 mod branch;
+mod compare;
 mod create;
 mod embedded;
 pub(crate) mod erase;

@@ -8,16 +8,12 @@ use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::node::{
-    Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Preview, Restored,
-};
+use tidemark_protocol::node::{Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Restored};
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
-use tidemark_watch::{CompareError, differences};
 
 use super::Leader;
 use crate::failures::{read_failure, within};
-use crate::history::present_position;
 use crate::pipeline::{DatabaseHandle, WriteResult};
 use crate::stall_timeout::{commit_deadline, step_deadline, with_stall_timeout};
 
@@ -114,45 +110,6 @@ impl Leader<'_> {
         )
     }
 
-    /// Compares the present state with a past one, to show what a restore would change.
-    pub(crate) async fn preview(
-        &self,
-        uuid: DatabaseId,
-        to: Moment,
-        deadline: Deadline,
-    ) -> Result<Preview, Failure> {
-        let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
-        let (database, position) = (handle.id(), found.position);
-        let key = catalogue.bookmark_key();
-        let preview = |(present, differences)| Preview {
-            past: found.bookmark(key),
-            present: Bookmark::issue_local(key, database, present),
-            differences,
-        };
-        within(step_deadline(deadline), handle.caught_up()).await??;
-        if present_position(&handle)? == position {
-            return Ok(preview((position, Vec::new())));
-        }
-        let permit = self.databases.begin_export()?;
-        let state = self.history.open(&handle, &found, deadline).await?;
-        // Dropping this future drops the progress counter, which cancels the SQL thread's work.
-        let progress = Arc::new(AtomicU64::new(0));
-        let advance = progress_callback(&progress);
-        let compared = self.context.on_sql_thread(move || {
-            let _permit = permit;
-            let is_wanted = || advance() && !handle.is_closing();
-            let (present, expires) = (handle.database(), deadline.expires.into_std());
-            let past = (state.database(), state.pages().hashes());
-            differences(present, past, expires, &is_wanted).map_err(|error| match error {
-                _ if handle.is_closing() => handle.closing_failure(),
-                CompareError::Read(error) => read_failure(error, uuid, deadline.limit),
-                CompareError::Decode(_) => Failure::internal(error.to_string()),
-            })
-        });
-        let compared = with_stall_timeout(deadline, || progress.load(Ordering::Relaxed), compared);
-        compared.await??.map(preview)
-    }
-
     /// Brings a database back to a past state, by a new transaction.
     pub(crate) async fn restore(
         &self,
@@ -245,7 +202,7 @@ impl Leader<'_> {
 }
 
 /// Returns a progress callback that increments `progress`, and returns false once the caller has dropped that counter.
-fn progress_callback(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
+pub(super) fn progress_callback(progress: &Arc<AtomicU64>) -> impl Fn() -> bool + use<> {
     let progress = Arc::downgrade(progress);
     move || {
         let count = progress.upgrade();

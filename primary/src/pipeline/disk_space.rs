@@ -336,6 +336,12 @@ impl Drop for DatabaseAdmission {
 }
 
 impl Admission for DatabaseAdmission {
+    fn has_drop_protection(&self) -> bool {
+        let catalogue = self.context.catalogue.read();
+        let entry = catalogue.as_ref().and_then(|it| it.get(self.database));
+        entry.is_some_and(|it| it.attributes.restrictions.drop_protection)
+    }
+
     fn is_above_limit(&self, pages: u32) -> bool {
         self.limit()
             .is_some_and(|limit| size_limit::bytes(pages) > limit.bytes)

@@ -79,6 +79,10 @@ impl Primary {
                 let leader = leader().await?;
                 within(deadline, leader.preview(id, to, deadline)).await?
             }),
+            Operation::Compare(id, other, query) => boxed(async move {
+                let leader = leader().await?;
+                within(deadline, leader.compare(id, other, query, deadline)).await?
+            }),
             Operation::Restore(id, to, if_newest) => boxed(async move {
                 let leader = leader().await?;
                 let restored = leader.restore(id, to, if_newest, call).await;

@@ -215,6 +215,7 @@ async fn database_that_is_no_longer_replicated_is_dropped_before_the_next_answer
             unless_access: None,
             rotates_tokens: false,
             delete_protection: None,
+            drop_protection: None,
             reads: None,
         };
         primary

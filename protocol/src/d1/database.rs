@@ -231,6 +231,9 @@ pub struct EditBody {
     /// Whether deleting and erasing the database are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delete_protection: Option<bool>,
+    /// Whether a transaction is refused if dropping a table costs rows of another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drop_protection: Option<bool>,
     /// What a read without a bookmark sees. If it is missing, even a `PUT` keeps the old value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<Reads>,
@@ -282,6 +285,7 @@ impl EditBody {
             unless_access: self.unless_access,
             rotates_tokens: self.rotate_tokens,
             delete_protection: self.delete_protection,
+            drop_protection: self.drop_protection,
             reads: self.reads,
             replicated: read_replication.map(|given| given.mode == ReplicationMode::Auto),
         })

@@ -47,14 +47,19 @@ pub struct SchemaEdit {
 }
 
 /// What happened to an object of the schema. A renamed one is dropped and created.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum SchemaEditKind {
     /// The object existed only before the transaction.
+    #[display("dropped")]
     Dropped,
     /// The object's definition changed.
+    #[display("altered")]
     Altered,
     /// The object existed only after the transaction.
+    #[display("created")]
     Created,
 }
 

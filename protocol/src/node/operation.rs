@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{HistoryQuery, Moment, RevokedToken};
 use crate::attributes::{Attributes, DatabaseAccess};
 use crate::bookmark::Bookmark;
+use crate::difference::CompareQuery;
 use crate::dump::{DumpOptions, DumpOutput};
 use crate::embedded::PullTarget;
 use crate::env::StoredFile;
@@ -53,6 +54,9 @@ pub enum Operation {
     History(DatabaseId, HistoryQuery),
     /// Reports what a restore would change, and changes nothing. Returns the `Preview`.
     Preview(DatabaseId, Moment),
+    /// Compares a state of this database with one of the second, which is in the same cell and may be the same database. Returns
+    /// the `Comparison`.
+    Compare(DatabaseId, DatabaseId, CompareQuery),
     /// Brings a database back to a past state, by one more transaction. With a bookmark, it fails unless that is still the newest
     /// state. Returns `Restored`.
     Restore(DatabaseId, Moment, Option<Bookmark>),
@@ -96,6 +100,8 @@ pub struct Rule<'o> {
 pub enum Target<'o> {
     /// A database.
     Database(DatabaseId),
+    /// Two databases. The caller needs the permission on both.
+    Both(DatabaseId, DatabaseId),
     /// The name of a new database.
     Name(&'o str),
     /// A database to copy, and the name of the new one. The caller must also be allowed to create the new one.
@@ -136,7 +142,7 @@ impl Operation {
     pub fn rule(&self) -> Rule<'_> {
         use Exposes::{Nothing, Pages, Past, PastRows, Rows};
         use Right::{Administer, Read, Schema, Write};
-        use Target::{Cluster, Copy, Database, Lineage, Name, Pattern, Renamed, Template};
+        use Target::{Both, Cluster, Copy, Database, Lineage, Name, Pattern, Renamed, Template};
 
         let (right, target, exposes, event) = match self {
             Self::Create(create) => (Administer, Name(&create.name), Nothing, Some("create")),
@@ -162,6 +168,7 @@ impl Operation {
             Self::BookmarkAt(id, _) => (Read, Database(*id), Past("looking up a past state"), None),
             Self::History(id, _) => (Read, Database(*id), Past("listing the history"), None),
             Self::Preview(id, _) => (Read, Database(*id), PastRows("the preview of a restore"), None),
+            Self::Compare(id, other, _) => (Read, Both(*id, *other), PastRows("comparing two states"), None),
             // A restore changes rows and schema.
             Self::Restore(id, ..) => (Schema, Database(*id), PastRows("a restore"), Some("restore")),
             Self::Undelete(id, name) => {
@@ -182,10 +189,12 @@ impl Operation {
 }
 
 impl Target<'_> {
-    /// Returns the database, if the target is a single one.
+    /// Returns the existing database that the operation mainly works on, if there is one.
     pub fn database(self) -> Option<DatabaseId> {
         match self {
-            Self::Database(id) | Self::Copy(id, _) | Self::Renamed(id, _) => Some(id),
+            Self::Database(id) | Self::Both(id, _) | Self::Copy(id, _) | Self::Renamed(id, _) => {
+                Some(id)
+            }
             Self::Name(_)
             | Self::Template(_)
             | Self::Pattern(_)
@@ -231,6 +240,8 @@ pub struct EditDatabase {
     pub rotates_tokens: bool,
     /// Whether deleting and erasing the database are refused.
     pub delete_protection: Option<bool>,
+    /// Whether a transaction is refused if dropping a table costs rows of another.
+    pub drop_protection: Option<bool>,
     /// What a read without a bookmark sees.
     pub reads: Option<Reads>,
 }

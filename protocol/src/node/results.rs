@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
 use crate::bookmark::Bookmark;
 use crate::cluster::KnownReplica;
+use crate::difference::Comparison;
 use crate::embedded::PullResult;
 use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
@@ -20,6 +21,8 @@ pub enum OperationResult {
     Answer(Answer),
     /// A bookmark.
     Bookmark(Bookmark),
+    /// The difference between two states.
+    Comparison(Comparison),
     /// The description of a database.
     Database(DatabaseInfo),
     /// The result of a deletion.

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use tidemark_engine::table_layout;
 use tidemark_protocol::layout::Layout;
 use tidemark_protocol::{PAGE_SIZE, PageNo, ValueRef};
-use tidemark_rows::{Change, Decoder, Error, Options, Pages, Queryable, compare};
+use tidemark_rows::{Change, Decoder, Detail, Error, Options, Pages, Queryable, compare};
 
 use crate::{engine, memory};
 
@@ -93,7 +93,17 @@ pub fn check(bytes: &[u8]) {
         [
             steps.try_for_each(|(old, new)| decoder.advance(old, new, differing(old, new), sink)),
             Decoder::snapshot(&edited, Arc::new(layout), options, sink).map(drop),
-            compare(&edited, first, &differing(&edited, first), &layout).map(drop),
+            compare(
+                &edited,
+                first,
+                &differing(&edited, first),
+                &layout,
+                Detail {
+                    table: None,
+                    rows: 3,
+                },
+            )
+            .map(drop),
         ]
     });
     for error in results.into_iter().filter_map(Result::err) {

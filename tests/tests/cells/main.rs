@@ -6,6 +6,7 @@ mod full_tenants;
 mod in_use;
 mod joining;
 mod many;
+mod mistakes;
 mod moves;
 mod names;
 mod newcomers;

@@ -1,9 +1,8 @@
-//! Shows databases, transactions and differences, for `tidemark db` and the shell.
+//! Shows databases and the preview of a restore, for `tidemark db` and the shell.
 
 use indicatif::HumanBytes;
 use tidemark_client::{
-    Bookmark, DatabaseAccess, DatabaseInfo, Difference, HistoryEntry, ReplicationMode,
-    SchemaChange, SchemaEditKind,
+    Bookmark, DatabaseAccess, DatabaseInfo, Difference, ReplicationMode, SchemaChange,
 };
 
 use crate::commands::sizes;
@@ -13,9 +12,6 @@ use crate::terminal::escape;
 
 pub(super) const NO_DATABASE: &str =
     "there is no database yet: `tidemark db create NAME` makes one";
-
-/// A transaction shows at most this many of its changes to the schema.
-const EDITS_MAX: usize = 8;
 
 pub(super) fn list_text(databases: &[DatabaseInfo], deleted: bool) -> String {
     let (when, none) = match deleted {
@@ -85,6 +81,11 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
             "protected",
             info.delete_protection.then(|| "from deletion".to_owned()),
         ),
+        (
+            "drops",
+            info.drop_protection
+                .then(|| "may cost no rows of other tables".to_owned()),
+        ),
         ("access", info.access.map(|it| it.name().to_owned())),
         ("reads", info.reads.map(|it| it.name().to_owned())),
         ("tables", info.num_tables.map(|it| it.to_string())),
@@ -104,47 +105,6 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name:13}{}", value?)));
     Vec::from_iter(lines).join("\n")
-}
-
-pub(crate) fn history_text(entries: &[HistoryEntry], schema_only: bool) -> String {
-    if entries.is_empty() {
-        return "the history has no such transaction".to_owned();
-    }
-    let mut table = blank_table();
-    table.set_header(["time", "transaction", "before", "after"]);
-    for (at, entry) in entries.iter().enumerate() {
-        let (before, after) = match entry.before_undelete {
-            true => (entry.previous_bookmark.to_string(), String::new()),
-            false => (
-                short(entry.previous_bookmark).to_string(),
-                short(entry.bookmark).to_string(),
-            ),
-        };
-        table.add_row([local(&entry.time), summary(entry), before, after]);
-        let base = short(entry.previous_bookmark);
-        let older = entries.get(at + 1).map(|it| short(it.bookmark));
-        if !schema_only && older.is_some_and(|it| it.epoch == base.epoch && it.seq < base.seq) {
-            table.add_row(["", "(others are not kept)", "", ""]);
-        }
-    }
-    render_table(table).to_string()
-}
-
-fn summary(entry: &HistoryEntry) -> String {
-    let edits = entry.schema.iter().take(EDITS_MAX).map(|edit| {
-        let verb = match edit.change {
-            SchemaEditKind::Dropped => "dropped",
-            SchemaEditKind::Altered => "altered",
-            SchemaEditKind::Created => "created",
-        };
-        escape(&format!("{verb} {} {}", edit.kind, edit.name))
-    });
-    let edits = Vec::from_iter(edits).join("\n");
-    match entry.schema.len() {
-        0 => format!("wrote {}", counted(entry.pages.into(), "page")),
-        1..=EDITS_MAX => edits,
-        count => format!("{edits}\nand {} more", count - EDITS_MAX),
-    }
 }
 
 /// Formats the changes that a restore would make.

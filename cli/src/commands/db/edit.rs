@@ -41,6 +41,9 @@ pub(super) struct Args {
     /// Refuse to delete or erase it
     #[arg(long, group = "change", value_name = "BOOL")]
     delete_protection: Option<bool>,
+    /// Refuse a transaction in which dropping a table costs rows of another, as by ON DELETE CASCADE
+    #[arg(long, group = "change", value_name = "BOOL")]
+    drop_protection: Option<bool>,
     /// How long to wait until every node confirms --reads
     #[arg(long, value_name = "TIME", default_value = "45s", value_parser = humantime::parse_duration)]
     wait: Duration,
@@ -128,6 +131,9 @@ impl Databases {
         if let Some(is_protected) = args.delete_protection {
             edited = Some(client.set_delete_protection(uuid, is_protected).await?);
         }
+        if let Some(is_protected) = args.drop_protection {
+            edited = Some(client.set_drop_protection(uuid, is_protected).await?);
+        }
         if let Some(reads) = args.reads {
             edited = Some(client.set_reads(uuid, reads).await?);
         }
@@ -159,9 +165,18 @@ impl Args {
                 true => format!("{name} cannot be deleted"),
                 false => format!("{name} can be deleted"),
             });
+        let drops = self.drop_protection.map(|is_protected| {
+            let verb = if is_protected { "refuses" } else { "allows" };
+            format!("{name} {verb} dropping a table at the cost of another's rows")
+        });
         let reads = self
             .reads
             .map(|it| format!("{name} has {} reads", it.name()));
-        Vec::from_iter([limit, access, protection, reads].into_iter().flatten()).join("\n")
+        Vec::from_iter(
+            [limit, access, protection, drops, reads]
+                .into_iter()
+                .flatten(),
+        )
+        .join("\n")
     }
 }

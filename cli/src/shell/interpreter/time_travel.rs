@@ -1,10 +1,10 @@
 //! The commands that find, read, preview and restore past states.
 
 use anyhow::Context as _;
-use tidemark_client::{HistoryQuery, Moment, Past};
+use tidemark_client::{ChangeKind, HistorySearch, Moment, Past};
 
 use super::{Confirmation, Interpreter, OutputStyle};
-use crate::commands::db::{HISTORY_LIMIT, history_text, preview_text};
+use crate::commands::db::{history_text, preview_text};
 use crate::moment::short;
 use crate::progress::with_spinner;
 use crate::terminal::{Out, note};
@@ -34,17 +34,21 @@ impl Interpreter {
 
     /// Lists the transactions up to the state that the shell reads.
     pub(super) async fn history(&self, schema_only: bool, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let query = HistoryQuery {
+        let search = HistorySearch {
             until: self.past.map(Moment::from),
-            schema_only,
-            limit: HISTORY_LIMIT.into(),
+            kind: schema_only.then_some(ChangeKind::Schema),
+            ..HistorySearch::default()
         };
-        let entries = self
+        let found = self
             .client
-            .database_history(self.current_db()?.database.name(), query);
-        let work = async { Ok(with_spinner("reading the history", entries).await?) };
-        let entries = self.unless_interrupted(work, "stopped waiting").await?;
-        Ok(writeln!(out, "{}", history_text(&entries, schema_only))?)
+            .search_history(self.current_db()?.database.name(), &search);
+        let work = async { Ok(with_spinner("reading the history", found).await?) };
+        let found = self.unless_interrupted(work, "stopped waiting").await?;
+        Ok(writeln!(
+            out,
+            "{}",
+            history_text(&found.transactions, &search)
+        )?)
     }
 
     /// Shows what a restore of the open database would change.

@@ -39,6 +39,7 @@ async fn replication_is_changed_by_put_and_patch() {
                 unless_access: None,
                 rotates_tokens: false,
                 delete_protection: None,
+                drop_protection: None,
                 reads: None,
             },
             Some(KNOWN.parse().unwrap()),

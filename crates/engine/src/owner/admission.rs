@@ -1,4 +1,4 @@
-//! A hook that can refuse a transaction by its size, after it has run and before its record is built.
+//! A hook that applies a database's settings to a transaction. It can refuse one by its size, before its record is built.
 
 use std::fmt::Debug;
 
@@ -28,6 +28,9 @@ pub struct UsedPages {
 
 /// Accepts or refuses each transaction that the owner connection executes. A refused one has no effect.
 pub trait Admission: Debug + Send + Sync {
+    /// Whether to refuse a transaction in which dropping a table costs rows of another.
+    fn has_drop_protection(&self) -> bool;
+
     /// Whether a file of so many pages is larger than the database's size limit.
     fn is_above_limit(&self, pages: u32) -> bool;
 
@@ -36,6 +39,16 @@ pub trait Admission: Debug + Send + Sync {
 }
 
 impl Owner {
+    /// Returns a callback for [`crate::sql::RunOptions`], which asks for the setting only once a table is dropped.
+    pub(super) fn drop_protection(&self) -> impl Fn() -> bool + use<> {
+        let admission = self.admission.clone();
+        move || {
+            admission
+                .as_ref()
+                .is_some_and(|it| it.has_drop_protection())
+        }
+    }
+
     /// Asks whether a transaction may be proposed. A restore has no `purpose`.
     pub(super) fn admit(
         &self,

@@ -76,6 +76,7 @@ impl Owner {
             pages_known: &|| pages,
             seq_known: &|| base.seq,
             before_statement: &|| release_savepoints(&wal),
+            has_drop_protection: &self.drop_protection(),
             stays_open: true,
         };
         let ran = self.run_time_sliced(Texts::of(statements), options, sink);
@@ -113,7 +114,8 @@ impl Owner {
         control: &Control,
     ) -> Result<Option<Transaction>, ExecuteError> {
         let Interactive { base, .. } = self.check_interactive()?;
-        if let Err(error) = self.sql.commit(0) {
+        let checked = self.sql.check_drops_at_commit(control);
+        if let Err(error) = checked.and_then(|()| self.sql.commit(0)) {
             return self.fail(error, control).map(|()| None);
         }
         self.interactive = None;

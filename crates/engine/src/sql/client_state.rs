@@ -123,7 +123,7 @@ impl Sql {
             Pragma::Constant(answer) => (*answer).to_owned(),
             Pragma::CheckDrops => {
                 if run.options.rules == Rules::Script {
-                    run.drop_check.get_or_insert_default();
+                    self.drop_check.get_or_insert_default().is_requested = true;
                 }
                 c"SELECT 1 AS check_drops".to_owned()
             }

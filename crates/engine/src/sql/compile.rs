@@ -186,13 +186,11 @@ impl Sql {
             prepared = answer.map_err(RunError::Storage)?;
         }
         run.has_open_begin = prepared.facts().begins.unwrap_or(run.has_open_begin);
-        let (check, statement) = (run.drop_check.as_ref(), run.statement);
-        let own_sql = &text.sql[run.start..next];
-        let watched = check.map(|check| check.before(&self.connection, own_sql, statement));
-        let watched = watched.transpose()?;
+        let statement = run.statement;
+        let watched = self.watch_for_drops(&text.sql[run.start..next], head, run)?;
         let result = self.run_one(&mut prepared, params, is_last, run, sink);
-        if let (Ok(()), Some(check), Some(watched)) = (&result, &mut run.drop_check, watched) {
-            check.after(&self.connection, watched, statement)?;
+        if let (Ok(()), Some(watched)) = (&result, watched) {
+            self.record_drops(watched, statement)?;
         }
         // Cache only plain statements. Others may take effect when compiled, or are authorized depending on the context.
         let is_plain = head.verb == Verb::Other

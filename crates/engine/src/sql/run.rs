@@ -42,8 +42,6 @@ pub(super) struct Run<'a> {
     pub(super) is_dry_run: bool,
     /// All statements so far were PRAGMAs, which end no transaction.
     pub(super) has_only_pragmas: bool,
-    /// `PRAGMA check_drops` has run.
-    pub(super) drop_check: Option<super::table_drops::DropCheck>,
     /// A script has run its own BEGIN, but not yet its COMMIT.
     pub(super) has_open_begin: bool,
     /// A PRAGMA has turned foreign keys off.
@@ -74,7 +72,6 @@ impl<'a> Run<'a> {
             describe_only,
             is_dry_run: true,
             has_only_pragmas: true,
-            drop_check: None,
             has_open_begin: false,
             skipped_foreign_keys: false,
             had_temporary: false,

@@ -1,4 +1,4 @@
-//! Implements `PRAGMA check_drops`, which fails a migration that loses or duplicates rows of other tables around a `DROP TABLE`.
+//! Follows the rows that a transaction loses or duplicates in other tables around a `DROP TABLE`, for [`super::drop_check`].
 //!
 //! With foreign keys on, `DROP TABLE` first deletes the table's rows, which cascades to other tables and fires their triggers. A
 //! careful migration saves the affected rows and copies them back. The check works as follows:
@@ -14,13 +14,11 @@ mod step;
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 
+use tidemark_protocol::Value;
 use tidemark_protocol::sql::{tokens, unquoted};
-use tidemark_protocol::{Value, failure_texts};
 
 use self::contents::TableDigest;
-use self::step::Step;
-use super::RunError;
-use super::errors::{failure, own_error};
+pub(super) use self::step::Step;
 use crate::ffi::{self, Code, Connection};
 
 const CHILDREN: &CStr = c"
@@ -28,11 +26,10 @@ const CHILDREN: &CStr = c"
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(k.\"table\") = ?1";
 const TRIGGERS: &CStr =
     c"SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = ?1";
-const DOING: &str = "check what a DROP TABLE does to other tables";
 
-/// The effects of a request's `DROP TABLE` statements so far. Table names are in lower case.
-#[derive(Debug, Default)]
-pub(super) struct DropCheck {
+/// The effects of a transaction's `DROP TABLE` statements so far. Table names are in lower case.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DropEffects {
     dropped: BTreeSet<String>,
     /// Pairs of a table that a drop could affect, and the dropped table.
     related: Vec<(String, String)>,
@@ -40,7 +37,7 @@ pub(super) struct DropCheck {
     doublings: Vec<DuplicatedRows>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct LostRows {
     table: String,
     dropped: String,
@@ -51,7 +48,7 @@ struct LostRows {
     was_read: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct DuplicatedRows {
     table: String,
     dropped: String,
@@ -60,30 +57,24 @@ struct DuplicatedRows {
 
 /// A statement that is about to run, and the current contents of the tables that it may affect.
 pub(super) struct BeforeStatement {
-    step: Step,
+    pub(super) step: Step,
     tables: Vec<(String, TableDigest)>,
 }
 
-impl DropCheck {
+impl DropEffects {
     pub(super) fn before(
         &self,
         connection: &Connection,
-        sql: &str,
-        statement: usize,
-    ) -> Result<BeforeStatement, RunError> {
-        let step = Step::of(sql);
-        let read = || -> Result<_, Code> {
-            let mut tables = Vec::new();
-            for name in self.tables_at_risk(connection, &step)? {
-                let contents = match self.loss_of(&name) {
-                    Some(loss) => Some(loss.before.clone()),
-                    None => TableDigest::read(connection, &name)?,
-                };
-                tables.extend(contents.map(|contents| (name, contents)));
-            }
-            Ok(tables)
-        };
-        let tables = read().map_err(|code| failure(connection, code, None, statement, DOING))?;
+        step: Step,
+    ) -> Result<BeforeStatement, Code> {
+        let mut tables = Vec::new();
+        for name in self.tables_at_risk(connection, &step)? {
+            let contents = match self.loss_of(&name) {
+                Some(loss) => Some(loss.before.clone()),
+                None => TableDigest::read(connection, &name)?,
+            };
+            tables.extend(contents.map(|contents| (name, contents)));
+        }
         Ok(BeforeStatement { step, tables })
     }
 
@@ -112,16 +103,6 @@ impl DropCheck {
 
     /// Records the rows that a statement lost, restored or duplicated. Call this after it has succeeded.
     pub(super) fn after(
-        &mut self,
-        connection: &Connection,
-        watched: BeforeStatement,
-        statement: usize,
-    ) -> Result<(), RunError> {
-        let noted = self.record_effects(connection, watched);
-        noted.map_err(|code| failure(connection, code, None, statement, DOING))
-    }
-
-    fn record_effects(
         &mut self,
         connection: &Connection,
         watched: BeforeStatement,
@@ -176,7 +157,7 @@ impl DropCheck {
                     loss.before.rename_column(&from, &to);
                 }
             }
-            Step::Other => {}
+            Step::Savepoint(_) | Step::Release(_) | Step::RollBackTo(_) | Step::Other => {}
         }
         Ok(())
     }
@@ -233,23 +214,12 @@ impl DropCheck {
         Ok(())
     }
 
-    /// Fails if any rows are still lost or duplicated. Call this after the last statement.
-    pub(super) fn finish(
+    /// Describes the rows that are still lost, and those that are duplicated if `finds_duplicates`.
+    pub(super) fn find_problems(
         mut self,
         connection: &Connection,
-        statement: usize,
-    ) -> Result<(), RunError> {
-        let harm = self.find_problems(connection);
-        let harm = harm.map_err(|code| failure(connection, code, None, statement, DOING))?;
-        if harm.is_empty() {
-            return Ok(());
-        }
-        let harm = Vec::from_iter(harm).join("; ");
-        let message = failure_texts::check_drops_failed(&harm);
-        Err(RunError::Sql(own_error(&message, statement)))
-    }
-
-    fn find_problems(&mut self, connection: &Connection) -> Result<BTreeSet<String>, Code> {
+        finds_duplicates: bool,
+    ) -> Result<BTreeSet<String>, Code> {
         self.resolve_losses(connection, None)?;
         let mut harm = BTreeSet::new();
         for loss in &self.losses {
@@ -268,7 +238,7 @@ impl DropCheck {
                 }
             });
         }
-        for doubling in &self.doublings {
+        for doubling in self.doublings.iter().filter(|_| finds_duplicates) {
             let (table, dropped, before) = (&doubling.table, &doubling.dropped, &doubling.before);
             let now = before.read_again(connection, table)?;
             if let Some(now) = now.filter(|now| before.has_copies_in(now)) {

@@ -17,6 +17,7 @@ mod crash;
 mod damage;
 mod dirty_pages;
 mod double_quotes;
+mod drop_protection;
 mod dump;
 mod functions;
 mod guards;

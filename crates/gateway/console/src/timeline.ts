@@ -8,6 +8,8 @@ import { counted } from "./format.js";
 import { localTime, shortBookmark } from "./moment.js";
 
 const PAGE_ENTRIES = 30;
+/** One request with a filter examines so many transactions. */
+const SEARCHED = 10_000;
 const NAMED_CHANGES_MAX = 4;
 
 interface Entry {
@@ -16,32 +18,54 @@ interface Entry {
   previous_bookmark: string;
   pages: number;
   schema: { type: string; name: string; change: string }[];
+  tables: { name: string; rows: Record<"inserted" | "updated" | "deleted", number> | null }[] | null;
 }
 
-const onlySchema = $<HTMLInputElement>("timeline-schema");
+/** This is the answer of `GET …/time_travel/search`. */
+interface Found {
+  transactions: Entry[];
+  searched_back_to: string | null;
+  next: string | null;
+}
+
+const kind = $<HTMLSelectElement>("timeline-kind");
 const more = $("timeline-more");
 let entries: Entry[] = [];
+/** These parameters continue the last search. */
+let continuation = new URLSearchParams();
 /** This counts the requests. Only the answer to the newest one is used. */
 let asked = 0;
 
-/** Fetches the newest transactions, or those before `kept`. */
-export async function loadTimeline(kept: Entry[] = []): Promise<void> {
+/** Fetches the newest transactions that match the filter. */
+export function loadTimeline(): Promise<void> {
+  const filter = {
+    kind: kind.value,
+    table: $<HTMLInputElement>("timeline-table").value.trim(),
+    min_rows: kind.value === "schema" ? "" : $<HTMLInputElement>("timeline-rows").value,
+    limit: String(PAGE_ENTRIES),
+    search: String(SEARCHED),
+  };
+  entries = [];
+  return search(new URLSearchParams(Object.entries(filter).filter(([, value]) => value !== "")));
+}
+
+async function search(params: URLSearchParams): Promise<void> {
   const name = database();
   const turn = ++asked;
-  entries = kept;
   more.hidden = true;
   drawTimeline();
   if (!name) return;
-  const params = new URLSearchParams({ limit: String(PAGE_ENTRIES), schema: String(onlySchema.checked) });
-  const oldest = kept.at(-1);
-  if (oldest) params.set("timestamp", oldest.previous_bookmark);
   say($("timeline-note"), "Loading…");
   try {
-    const found: Entry[] = (await ask(databasePath(name, `/time_travel/history?${params}`), PATIENT)).result;
+    const found: Found = (await ask(databasePath(name, `/time_travel/search?${params}`), PATIENT)).result;
     if (turn !== asked) return;
-    entries = [...kept, ...found];
-    more.hidden = found.length < PAGE_ENTRIES;
-    say($("timeline-note"), entries.length > 0 ? "" : "There are none.");
+    entries.push(...found.transactions);
+    continuation = params;
+    continuation.set("until", found.next ?? "");
+    more.hidden = found.next === null;
+    const backTo = found.next && found.transactions.length < PAGE_ENTRIES && found.searched_back_to;
+    const none = entries.length > 0 ? "" : "There are none.";
+    say($("timeline-note"), backTo ? `Searched back to ${localTime(new Date(backTo))}.` : none);
     drawTimeline();
   } catch (error) {
     if (turn === asked) say($("timeline-note"), messageOf(error));
@@ -52,20 +76,39 @@ export function drawTimeline(): void {
   refill($("timeline"), ...entries.map(item));
 }
 
-function item({ time, bookmark, previous_bookmark: at, pages, schema }: Entry): HTMLElement {
+function firstFew(all: string[]): string {
+  const rest = all.length > NAMED_CHANGES_MAX ? [`and ${all.length - NAMED_CHANGES_MAX} more`] : [];
+  return [...all.slice(0, NAMED_CHANGES_MAX), ...rest].join("; ");
+}
+
+function rowsText({ tables, pages, schema }: Entry): string {
+  const changes = (tables ?? []).map(({ name, rows }) => {
+    const counts = Object.entries(rows ?? {}).filter(([, count]) => count > 0);
+    return `${name}: ${counts.map(([verb, count]) => `${verb} ${counted(count, "row")}`).join(", ") || "changed"}`;
+  });
+  if (changes.length > 0 || schema.length > 0) return firstFew(changes);
+  return tables ? "changed no row" : `wrote ${counted(pages, "page")}; its rows were not counted`;
+}
+
+function item(entry: Entry): HTMLElement {
+  const { time, bookmark, previous_bookmark: at, schema } = entry;
   const tablesFirst = [...schema].sort((a, b) => Number(b.type === "table") - Number(a.type === "table"));
-  const words = tablesFirst.slice(0, NAMED_CHANGES_MAX).map(({ change, type, name }) => `${change} ${type} ${name}`);
-  if (schema.length > words.length) words.push(`and ${schema.length - words.length} more`);
+  const edits = firstFew(tablesFirst.map(({ change, type, name }) => `${change} ${type} ${name}`));
   const drops = schema.some(({ change }) => change === "dropped");
   const target = href({ page: "history", database: database(), params: new URLSearchParams({ at }) });
   const link = el(
     "a",
     { href: target, "aria-current": address().params.get("at") === at && "true" },
-    words.length > 0 ? el(drops ? "b.bad" : "b", {}, words.join(", ")) : `changed rows in ${counted(pages, "page")}`,
+    edits ? el(drops ? "b.bad" : "b", {}, edits) : null,
+    el("div", {}, rowsText(entry)),
     el("span.detail", {}, `${localTime(new Date(time))} · ${shortBookmark(bookmark)}`),
   );
   return el("li", {}, link);
 }
 
-onlySchema.addEventListener("change", () => loadTimeline());
-more.addEventListener("click", () => loadTimeline(entries));
+kind.addEventListener("change", () => loadTimeline());
+$("timeline-filter").addEventListener("submit", (event) => {
+  event.preventDefault();
+  void loadTimeline();
+});
+more.addEventListener("click", () => search(continuation));

@@ -101,6 +101,11 @@ async function day(page) {
 
   // Find the moment in the list, by the clock and by its short bookmark.
   await openPage(page, "history");
+  await page.selectOption("#timeline-kind", "delete");
+  await page.fill("#timeline-table", "Customers");
+  await page.fill("#timeline-rows", "300");
+  await page.press("#timeline-rows", "Enter");
+  await shows(page, "#timeline li:only-child", "customers: deleted 301 rows");
   await touch('#timeline a:has-text("dropped table customers")');
   await shows(page, "#differences", "customerstable dropped301 rows deleted");
   const title = await page.textContent("#comparison-title");

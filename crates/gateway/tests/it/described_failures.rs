@@ -262,6 +262,9 @@ fn path(operation: &Operation, kind: FailureKind) -> String {
         let newest = "00000001-00000000-00000029-04ab3c5d0000000000000abcd1e2f304";
         return format!("{path}?timestamp=1&if_bookmark={newest}");
     }
+    if path.ends_with("/compare") {
+        return format!("{path}?from=1.1");
+    }
     if path.ends_with("/restore") || path.ends_with("/preview") {
         return format!("{path}?timestamp=1");
     }

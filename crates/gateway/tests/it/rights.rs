@@ -50,7 +50,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the OpenAPI description, with a valid body. A path that begins with a dot is relative to [`DATABASES`].
-const TABLE: [(&str, &str, &str, Needs); 89] = [
+const TABLE: [(&str, &str, &str, Needs); 91] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -82,6 +82,8 @@ const TABLE: [(&str, &str, &str, Needs); 89] = [
     ),
     ("POST", RESTORE_IF, "", SCHEMA),
     ("GET", "./{database}/time_travel/history", "", READ),
+    ("GET", "./{database}/time_travel/search", "", READ),
+    ("GET", "./{database}/time_travel/compare?from=1.1", "", READ),
     ("POST", "./{database}/undelete", "", ADMINISTER),
     ("POST", "./{database}/move", r#"{"cell":1}"#, ADMINISTER),
     ("GET", "./{database}/move", "", ADMINISTER),
@@ -448,6 +450,8 @@ async fn token_without_history_opens_the_present_and_no_past_state() {
         "/restore",
         "/preview",
         "/history",
+        "/search",
+        "/compare",
         "/undelete",
         "/branch",
         "/info",

@@ -25,6 +25,7 @@ pub struct RequestOptions {
     pub read: ReadContract,
     pub freshness: Freshness,
     pub on_miss: OnMiss,
+    pub is_read_only: bool,
     pub request: Option<RequestId>,
     pub retry: Option<Retry>,
     /// See [`tidemark_protocol::Call::ticket`].
@@ -78,6 +79,7 @@ impl RequestOptions {
                 read: session.unwrap_or_default(),
                 freshness: Freshness::default(),
                 on_miss: OnMiss::default(),
+                is_read_only: false,
                 request: None,
                 retry: None,
                 ticket: None,
@@ -110,6 +112,7 @@ impl RequestOptions {
             read,
             freshness,
             on_miss: parsed(from, headers::ON_MISS)?.unwrap_or_default(),
+            is_read_only: parsed(from, headers::READ_ONLY)?.unwrap_or(false),
             request,
             retry: parsed(from, headers::RETRY)?,
             ticket: header::parsed(from, header::TICKET),

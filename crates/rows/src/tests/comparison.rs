@@ -1,24 +1,31 @@
 //! The counts from pages must equal those from reading both states by SQL.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidemark_engine::ExecuteError;
 use tidemark_protocol::Value;
 
 use super::cases::LARGE;
 use super::database::{Content, Database, differing, layout, seeds};
-use crate::compare;
 use crate::testing::Generator;
+use crate::{Counter, Detail, compare};
 
 /// For each table that differs: the numbers of rows only in `now`, only in `then`, and changed.
 type Counts = BTreeMap<String, [u64; 3]>;
 
 fn by_pages(now: &Database, then: &Database) -> Counts {
-    let found = compare(now, then, &differing(&now.file, &then.file), &layout).unwrap();
-    let counts = found.into_iter().map(|it| {
+    let found = compare(
+        now,
+        then,
+        &differing(&now.file, &then.file),
+        &layout,
+        Detail::default(),
+    );
+    let counts = found.unwrap().into_iter().map(|it| {
         (
             it.name,
-            [it.rows_only_now, it.rows_only_then, it.rows_changed],
+            [it.counts.inserted, it.counts.deleted, it.counts.updated],
         )
     });
     counts.filter(|(_, counts)| *counts != [0; 3]).collect()
@@ -38,7 +45,8 @@ fn by_sql(now: &Database, then: &Database) -> Counts {
         }
     }
     let length = |table: Option<&Content>| table.map_or(0, |it| it.rows.len() as u64);
-    let names: BTreeSet<_> = now.keys().chain(then.keys()).collect();
+    let names = now.keys().chain(then.keys());
+    let names: BTreeSet<_> = names.filter(|name| !name.ends_with("_shadow")).collect();
     let counts = names
         .into_iter()
         .map(|name| match (now.get(name), then.get(name)) {
@@ -48,6 +56,11 @@ fn by_sql(now: &Database, then: &Database) -> Counts {
     counts.filter(|(_, counts)| *counts != [0; 3]).collect()
 }
 
+/// Whether the rows of a table can be read from its pages.
+fn has_rows(table: &Content) -> bool {
+    !table.is_virtual || (table.sql.contains("fts5") && !table.sql.contains("content="))
+}
+
 fn count(now: &Content, then: &Content) -> [u64; 3] {
     let shared: BTreeSet<_> = now
         .columns
@@ -55,16 +68,17 @@ fn count(now: &Content, then: &Content) -> [u64; 3] {
         .filter(|it| then.columns.contains(it))
         .cloned()
         .collect();
-    let key_of = |table: &Content| match table.has_rowid {
-        true => BTreeSet::from(["_rowid_".to_owned()]),
-        false => table
-            .key
-            .iter()
-            .map(|at| table.columns[*at].clone())
-            .collect(),
+    let key_of = |table: &Content| {
+        BTreeSet::from_iter(table.key.iter().map(|at| table.columns[*at].clone()))
     };
-    let key = if key_of(now) == key_of(then) && !now.is_virtual {
+    let rowid = BTreeSet::from(["_rowid_".to_owned()]);
+    let has_same_key = !now.key.is_empty() && key_of(now) == key_of(then);
+    let key = if !has_rows(now) {
+        shared.clone()
+    } else if has_same_key {
         key_of(now)
+    } else if now.has_rowid && then.has_rowid {
+        rowid.clone()
     } else {
         shared.clone()
     };
@@ -81,9 +95,11 @@ fn count(now: &Content, then: &Content) -> [u64; 3] {
     let mut rows = BTreeMap::<String, [Vec<Vec<Value>>; 2]>::new();
     for (side, table) in [now, then].into_iter().enumerate() {
         for row in &table.rows {
-            rows.entry(format!("{:?}", pick(table, row, &key)))
-                .or_default()[side]
-                .push(pick(table, row, &shared));
+            let mut values = pick(table, row, &key);
+            if has_same_key && values.contains(&Value::Null) {
+                values = [vec![Value::Null; 5], pick(table, row, &rowid)].concat();
+            }
+            rows.entry(format!("{values:?}")).or_default()[side].push(pick(table, row, &shared));
         }
     }
     let differs = |pair: (&Value, &Value)| match pair {
@@ -122,6 +138,76 @@ fn random_states_give_the_same_counts_as_sql() {
             );
         }
     }
+}
+
+/// The counter changes from comparing to decoding on the way.
+#[test]
+fn random_transactions_give_the_same_counts_as_sql() {
+    for seed in seeds() {
+        let (mut now, mut then) = (Database::new("SELECT 1"), Database::new("SELECT 1"));
+        let mut generator = Generator::new(seed);
+        let mut counters = [None, Some("T1")].map(|table| {
+            (
+                table,
+                Counter::new(Arc::new(layout), table.map(str::to_owned)),
+            )
+        });
+        for step in 0..100 {
+            then.restore(&now.file);
+            let old = Arc::clone(&now.file);
+            let written = match now.write(&generator.transaction()) {
+                Err(ExecuteError::Sql(_)) => continue,
+                written => written.unwrap(),
+            };
+            let all = by_sql(&now, &then);
+            for (table, counter) in &mut counters {
+                let (mut found, mut expected) = (Counts::new(), all.clone());
+                expected.retain(|name, _| table.is_none_or(|it| it.eq_ignore_ascii_case(name)));
+                for changed in counter.count(&*old, &*now.file, &written).unwrap() {
+                    match changed.rows {
+                        Some(rows) => {
+                            found.insert(changed.name, [rows.inserted, rows.deleted, rows.updated])
+                        }
+                        None => expected.remove(&changed.name),
+                    };
+                }
+                assert_eq!(found, expected, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+#[test]
+fn listed_rows_have_their_key_and_are_bounded_for_each_kind() {
+    let both = "CREATE TABLE t(k TEXT PRIMARY KEY, a, b); INSERT INTO t VALUES ('gone', 1, 2), ('it''s', 3, 4)";
+    let (mut now, then) = (Database::new(both), Database::new(both));
+    let since = "DELETE FROM t; INSERT INTO t VALUES ('it''s', 3, x'01'), ('new', printf('a%.150c', 'é'), NULL), ('newer', 0, 0)";
+    now.write(since).unwrap();
+    let detail = Detail {
+        table: None,
+        rows: 1,
+    };
+    let found = compare(
+        &now,
+        &then,
+        &differing(&now.file, &then.file),
+        &layout,
+        detail,
+    );
+    let rows = found.unwrap().remove(0).rows.into_iter().map(|row| {
+        let [before, after] = [row.before, row.after]
+            .map(|it| Some(Vec::from_iter(it?.into_iter().map(|it| it.1)).join(" ")));
+        format!("{} {before:?} {after:?}", row.key)
+    });
+    let expected = [
+        format!(
+            r#""k" = 'new' None Some("'new' 'a{}'… NULL")"#,
+            "é".repeat(99)
+        ),
+        r#""k" = 'gone' Some("'gone' 1 2") None"#.to_owned(),
+        r#""k" = 'it''s' Some("4") Some("X'01'")"#.to_owned(),
+    ];
+    assert_eq!(Vec::from_iter(rows), expected);
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn options(format: Format, tables: Option<&Tables>) -> Options {
     }
 }
 
-fn failure(error: &Error) -> Failure {
+pub(super) fn failure(error: &Error) -> Failure {
     if let Error::Refused(refusal) = error {
         return Failure::clone(refusal);
     }

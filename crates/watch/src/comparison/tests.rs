@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidemark_protocol::node::{Difference, SchemaChange};
 
-use super::{CompareError, differences};
+use super::{CompareError, ComparedState, Detail, differences};
 use crate::testing::TestNode;
 
 fn compare(
@@ -16,14 +16,12 @@ fn compare(
 ) -> Result<Vec<Difference>, CompareError> {
     let hashes = past.database().view().unwrap().known_hashes();
     let deadline = Instant::now() + Duration::from_secs(60);
-    let (position, found) = differences(
-        &now.database(),
-        (&past.database(), &hashes),
-        deadline,
-        &|| is_wanted,
-    )?;
-    assert_eq!(position, now.position());
-    Ok(found)
+    let (from, to) = (&past.database(), &now.database());
+    let states = [(from, Some(&*hashes)), (to, None)]
+        .map(|(database, hashes)| ComparedState { database, hashes });
+    let (positions, found) = differences(states, Detail::default(), deadline, &|| is_wanted)?;
+    assert_eq!(positions, [past.position(), now.position()]);
+    Ok(found.into_iter().map(Difference::from).collect())
 }
 
 /// Returns the current and the past database. Both have run `both`, and the current one also `since`.
@@ -124,4 +122,14 @@ fn rows_that_pages_do_not_show_are_counted_too() {
     ];
     let expected = expected.map(|(name, rows)| difference("table", name, SchemaChange::Same, rows));
     assert_eq!(compare(&now, &past, true).unwrap(), expected);
+}
+
+#[test]
+fn a_search_index_without_content_differs_although_its_rows_do_not() {
+    let (now, past) = states(
+        "CREATE VIRTUAL TABLE search USING fts5(text, content=''); INSERT INTO search(rowid, text) VALUES (1, 'ebb')",
+        "INSERT INTO search(search, rowid, text) VALUES ('delete', 1, 'ebb'); INSERT INTO search(rowid, text) VALUES (1, 'flood')",
+    );
+    let expected = difference("table", "search", SchemaChange::Same, [0; 3]);
+    assert_eq!(compare(&now, &past, true).unwrap(), [expected]);
 }

@@ -104,6 +104,7 @@ async fn rule_7_a_deletion_or_an_edit_behind_the_decision_does_nothing() {
         unless_access: None,
         rotates_tokens: false,
         delete_protection: None,
+        drop_protection: None,
         reads: None,
     };
     let cells = Cells {

@@ -238,6 +238,8 @@ impl<'t> Tour<'t> {
         for line in [
             "GET ~/@/move",
             "GET ~/@/time_travel/history?limit=1",
+            "GET ~/@/time_travel/search?limit=1",
+            &format!("GET ~/@/time_travel/compare?from={bookmark}"),
             &format!("GET ~/@/time_travel/bookmark?bookmark={bookmark}"),
             &format!("GET ~/@/time_travel/preview?bookmark={bookmark}"),
             "GET /info",

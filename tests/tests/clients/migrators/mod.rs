@@ -239,3 +239,58 @@ async fn alembic_rebuilds_a_table_whole_or_not_at_all_and_keeps_its_children() {
         assert_eq!(service.count(name, "posts").await, 1);
     }
 }
+
+/// Alembic as its own manual sets it up, without our recipe's PRAGMA.
+const PLAIN_ENVIRONMENT: &str = "
+import os
+from alembic import context
+from sqlalchemy import create_engine
+url = 'sqlite+libsql://' + os.environ['DATABASE_URL'].split('://')[1]
+with create_engine(url, connect_args={'auth_token': os.environ['DATABASE_AUTH_TOKEN']}).connect() as connection:
+    context.configure(connection=connection, render_as_batch=True)
+    with context.begin_transaction():
+        context.run_migrations()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drop_protection_refuses_only_the_rebuild_of_alembic_that_loses_rows() {
+    let Some(python) = python::with("migrators/requirements.txt").await else {
+        return;
+    };
+    let upgrade = [python.to_str().unwrap(), "-m", "alembic", "upgrade", "head"];
+    let folder = tempfile::tempdir().unwrap();
+    let service = Service::start(folder.path()).await;
+    service.write("alembic.ini", "[alembic]\nscript_location = revisions\n");
+    service.write("revisions/env.py", PLAIN_ENVIRONMENT);
+    service.write("revisions/versions/first.py", FIRST_REVISION);
+    service.succeeds(&upgrade).await;
+    // Only the first has protection and rows to lose.
+    for (name, is_protected, has_posts) in [
+        ("t-0", true, true),
+        ("t-1", true, false),
+        ("t-2", false, true),
+    ] {
+        service.sign_up(name).await;
+        let rows = format!(
+            "INSERT INTO users VALUES (1, 'a'); INSERT INTO posts SELECT 1 WHERE {has_posts}"
+        );
+        service.exec(name, &rows).await;
+        service
+            .client
+            .set_drop_protection(name, is_protected)
+            .await
+            .unwrap();
+    }
+    service.write("revisions/versions/second.py", SECOND_REVISION);
+    service.fails_for_the_first(&upgrade).await;
+    assert_eq!(service.count("t-0", "posts").await, 1);
+    assert_eq!(service.count("t-2", "posts").await, 0);
+
+    // Alembic creates tables outside of its transaction.
+    service
+        .exec("t-0", "DROP TABLE _alembic_tmp_users; DROP TABLE tags")
+        .await;
+    service.write_recipe("env.py", "revisions/env.py");
+    service.succeeds(&upgrade).await;
+    assert_eq!(service.count("t-0", "posts").await, 1);
+}

@@ -255,6 +255,20 @@ async fn travels(walk: &mut Walk, node: &Node) {
         "{}",
         history.text
     );
+    let found = walk.get(node, &format!("{travel}/search?table=t")).await;
+    assert_eq!(
+        found.json["result"]["transactions"][0]["schema"][0], dropped,
+        "{}",
+        found.text
+    );
+    let compared = walk
+        .get(node, &format!("{travel}/compare?from={bookmark}&rows=1"))
+        .await;
+    assert_eq!(
+        compared.json["result"]["differences"][0]["schema"], "dropped",
+        "{}",
+        compared.text
+    );
     let preview = format!("{travel}/preview?bookmark={bookmark}");
     let preview = walk.get(node, &preview).await;
     let lost = &preview.json["result"]["differences"][0];

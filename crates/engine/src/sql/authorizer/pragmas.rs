@@ -33,7 +33,7 @@ pub(crate) enum Pragma {
     Guarded(&'static str),
     /// Always refused, with this reason.
     Refused(&'static str),
-    /// Our own `check_drops`, which works only in scripts (`sql/table_drops.rs`). It returns a row to show that it is supported.
+    /// Our own `check_drops`, which works only in scripts (`sql/drop_check.rs`). It returns a row to show that it is supported.
     CheckDrops,
     /// Our own `ignore_size_limit`, which marks an administrator's transaction as a migration (`sql/purpose.rs`).
     IgnoreSizeLimit,

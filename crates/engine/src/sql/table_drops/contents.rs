@@ -1,6 +1,7 @@
 //! A bounded-size fingerprint of a table's rows, for detecting later that rows were lost or duplicated.
 
 use std::ffi::{CStr, CString};
+use std::sync::Arc;
 
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
@@ -39,12 +40,14 @@ pub(super) struct TableDigest {
     /// The sample has the rows whose hash is a multiple of this.
     stride: u64,
     /// The sorted hashes of the rows.
-    sample: Vec<u64>,
+    sample: Arc<[u64]>,
 }
 
 #[derive(Clone, Debug)]
 struct Column {
     name: String,
+    /// Its name in the table that is read again, which may have been rebuilt.
+    read_as: Option<String>,
     /// The column is a key that SQLite generates. It may differ in a copied row, so the row's hash omits it.
     is_automatic: bool,
     /// The expression that `ON DELETE SET NULL` or `SET DEFAULT` writes here.
@@ -87,7 +90,19 @@ impl TableDigest {
             return Ok(None);
         }
         let mut kept = self.columns.clone();
-        kept.retain(|column| present.iter().any(|it| it.name == column.name));
+        let is_new = |it: &&Column| self.columns.iter().all(|old| old.name != it.name);
+        for (at, column) in kept.iter_mut().enumerate() {
+            let same = present.iter().find(|it| it.name == column.name);
+            // A rebuild may have renamed a foreign key's column: to the new name in its place, or to that of a new key.
+            let mut new_keys = present
+                .iter()
+                .filter(is_new)
+                .filter(|it| it.cleared.is_some());
+            let renamed = present.get(at).filter(is_new).or(new_keys.next());
+            let found = same.or(renamed.filter(|_| column.cleared.is_some()));
+            column.read_as = found.map(|it| it.name.clone());
+        }
+        kept.retain(|column| column.read_as.is_some());
         Self::scan(connection, table, kept, self.stride).map(Some)
     }
 
@@ -100,7 +115,7 @@ impl TableDigest {
         let mut list = Vec::new();
         for column in &mut columns {
             (column.filled, column.checksum) = (0, 0);
-            let name = quoted(&column.name);
+            let name = quoted(column.read_as.as_ref().unwrap_or(&column.name));
             list.push(match &column.cleared {
                 Some(cleared) => format!("iif({name} IS ({cleared}), NULL, {name})"),
                 None => name,
@@ -134,7 +149,7 @@ impl TableDigest {
             is_virtual: false,
             columns,
             stride,
-            sample,
+            sample: sample.into(),
         })
     }
 
@@ -159,12 +174,16 @@ impl TableDigest {
         now.count == self.count && 2 * alike >= all
     }
 
-    /// Returns a foreign key's column that has fewer references in `now`, with both counts.
+    /// Returns a foreign key's column that has fewer references in `now`, with both counts. Those of added rows do not count.
     pub(super) fn cleared_in(&self, now: &Self) -> Option<(&str, u64, u64)> {
-        let mut pairs = self.pairs(now);
-        let (had, has) =
-            pairs.find(|(had, has)| had.cleared.is_some() && has.filled < had.filled)?;
-        Some((&had.name, had.filled, has.filled))
+        let added = match self.is_within(now) {
+            true => 0,
+            false => now.count.saturating_sub(self.count),
+        };
+        let keys = self.pairs(now).filter(|(had, _)| had.cleared.is_some());
+        let mut counts =
+            keys.map(|(had, has)| (&*had.name, had.filled, has.filled.saturating_sub(added)));
+        counts.find(|(_, had, has)| has < had)
     }
 
     /// Whether at least half of the additional rows in `now` are duplicates of rows in `self`.
@@ -221,6 +240,7 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
     while rows.step()? == Step::Row {
         columns.push(Column {
             name: rows.text(0).unwrap_or_default(),
+            read_as: None,
             is_automatic: rows.integer(1) != 0,
             cleared: rows.text(2),
             filled: 0,

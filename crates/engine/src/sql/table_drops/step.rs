@@ -2,9 +2,9 @@
 
 use tidemark_protocol::sql::{tokens, unquoted};
 
-/// A statement's effect, as far as `PRAGMA check_drops` needs it. Names are in lower case.
+/// A statement's effect, as far as the check of drops needs it. Names are in lower case.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(in crate::sql) enum Step {
     Drop(String),
     /// A `DELETE` without a condition.
     Empty(String),
@@ -18,12 +18,15 @@ pub(super) enum Step {
         from: String,
         to: String,
     },
+    Savepoint(String),
+    Release(String),
+    RollBackTo(String),
     Other,
 }
 
 /// An `INSERT`, `UPDATE` or `CREATE TABLE` that has a `FROM`.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct CopyRows {
+pub(in crate::sql) struct CopyRows {
     pub(super) table: String,
     /// The statement is a REPLACE, which deletes conflicting rows.
     pub(super) replaces: bool,
@@ -34,7 +37,10 @@ pub(super) struct CopyRows {
 }
 
 impl Step {
-    pub(super) fn of(sql: &str) -> Self {
+    pub(in crate::sql) fn of(sql: &str) -> Self {
+        if let Some(step) = Self::of_savepoint(sql) {
+            return step;
+        }
         let has_from = tokens(sql).any(|token| token.is("from"));
         let changes_schema = tokens(sql).take(1).any(|it| it.is_any(&["drop", "alter"]));
         if !has_from && !changes_schema {
@@ -89,6 +95,17 @@ impl Step {
             }
             _ => Self::Other,
         }
+    }
+
+    fn of_savepoint(sql: &str) -> Option<Self> {
+        let mut words = tokens(sql).filter(|token| !token.is(";"));
+        let step = match words.next()? {
+            verb if verb.is("savepoint") => Self::Savepoint,
+            verb if verb.is("release") => Self::Release,
+            verb if verb.is("rollback") && words.any(|it| it.is("to")) => Self::RollBackTo,
+            _ => return None,
+        };
+        Some(step(unquoted(words.last()?.text).to_ascii_lowercase()))
     }
 }
 

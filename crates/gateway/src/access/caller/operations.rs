@@ -109,6 +109,10 @@ impl Caller<'_> {
             Target::Database(id) | Target::Copy(id, _) | Target::Renamed(id, _) => {
                 self.check(id, rule.right)?
             }
+            Target::Both(id, other) => {
+                self.check(other, rule.right)?;
+                self.check(id, rule.right)?
+            }
             Target::Name(name) => self.check_name(name, rule.right)?,
             Target::Template(from) => self.check_template(from)?,
             Target::Pattern(pattern) => self.check_pattern(pattern, rule.right)?,
@@ -124,6 +128,7 @@ impl Caller<'_> {
             Target::Copy(_, name) => self.check_name(name, Right::Administer),
             Target::Renamed(id, name) => self.check_new_name(id, name, call).await,
             Target::Database(_)
+            | Target::Both(..)
             | Target::Name(_)
             | Target::Template(_)
             | Target::Pattern(_)
@@ -157,7 +162,10 @@ impl Caller<'_> {
     /// Returns the object of an operation's audit event.
     fn object_of(&self, target: Target<'_>) -> Object {
         match target {
-            Target::Database(id) | Target::Renamed(id, _) | Target::Lineage(id) => self.object(id),
+            Target::Database(id)
+            | Target::Both(id, _)
+            | Target::Renamed(id, _)
+            | Target::Lineage(id) => self.object(id),
             Target::Name(name) | Target::Cluster(name) => Object::named(name),
             Target::Pattern(pattern) => Object::named(&pattern.to_string()),
             Target::Template(from) => {

@@ -59,7 +59,9 @@ impl Caller<'_> {
         mut request: Execute,
     ) -> impl Future<Output = Result<Executed, Failure>> + Send {
         let (database, rights) = (request.database, request.call.rights);
-        assert_eq!(rights, self.rights(database), "another caller's call");
+        let own = self.rights(database);
+        let is_read_only = rights == Right::Read.into() && own.has(Right::Read);
+        assert!(rights == own || is_read_only, "another caller's call");
         let allowed = match rights.has(Right::Read) {
             true => self.check_rate(database),
             false => self.check(database, Right::Read),

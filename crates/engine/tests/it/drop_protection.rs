@@ -1,0 +1,142 @@
+//! A database with drop protection refuses a transaction in which dropping a table costs rows of another.
+
+use std::sync::Arc;
+
+use tidemark_engine::{Admission, Growth, UsedPages};
+use tidemark_protocol::Failure;
+
+use crate::support::{Node, soon, stamp};
+
+const ROOMS: &str = "CREATE TABLE room (id INTEGER PRIMARY KEY); INSERT INTO room VALUES (1), (2);
+    CREATE TABLE post (room REFERENCES room ON DELETE CASCADE); INSERT INTO post VALUES (1), (2);";
+const REBUILD: &str =
+    "CREATE TABLE new (id INTEGER PRIMARY KEY, topic); INSERT INTO new (id) SELECT id FROM room;
+    DROP TABLE room; ALTER TABLE new RENAME TO room;";
+const SAVE: &str = "CREATE TABLE kept AS SELECT * FROM post;";
+const COPY_BACK: &str = "INSERT INTO post SELECT * FROM kept;";
+const HARM: &str = r#"drop protection refuses this transaction: dropping "room" deletes rows of "post" (2 before, 0 after)"#;
+
+#[derive(Debug)]
+struct Protection(bool);
+
+impl Admission for Protection {
+    fn has_drop_protection(&self) -> bool {
+        self.0
+    }
+
+    fn is_above_limit(&self, _: u32) -> bool {
+        false
+    }
+
+    fn admit(&self, _: Growth, _: Option<UsedPages>) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+fn rooms(is_protected: bool) -> Node {
+    let mut node = Node::new();
+    node.commit(ROOMS);
+    node.owner.set_admission(Arc::new(Protection(is_protected)));
+    node
+}
+
+/// Runs each statement as a step of one transaction, and returns the error of its COMMIT.
+fn commit_error(node: &mut Node, sql: &str) -> Option<String> {
+    if !node.owner.is_interactive() {
+        node.begin();
+    }
+    for statement in sql.split_inclusive(';') {
+        node.run_in_transaction(statement);
+    }
+    let committed = node.owner.commit_transaction(&stamp(), &soon());
+    committed.err().map(|it| it.to_string())
+}
+
+#[test]
+fn a_drop_that_costs_rows_is_refused_only_with_the_setting() {
+    rooms(false).commit(REBUILD);
+    let mut node = rooms(true);
+    assert!(node.refused(REBUILD).contains(HARM));
+    node.commit("INSERT INTO room VALUES (3)");
+    assert!(commit_error(&mut node, REBUILD).is_some_and(|it| it.contains(HARM)));
+    assert!(commit_error(&mut node, "").is_some(), "a second COMMIT");
+    node.owner.roll_back().unwrap();
+    assert_eq!(
+        commit_error(&mut node, "DELETE FROM room WHERE id = 3;"),
+        None
+    );
+    assert_eq!(node.read("SELECT count(*) FROM post").1.integer(), 2);
+}
+
+#[test]
+fn rows_that_are_kept_or_given_up_on_purpose_pass() {
+    for sql in [
+        &format!("{SAVE}{REBUILD}{COPY_BACK}"),
+        "DROP TABLE post; DROP TABLE room;",
+        "DROP TABLE room; DROP TABLE post;",
+        "DELETE FROM post; DROP TABLE room;",
+    ] {
+        rooms(true).commit(sql);
+        assert_eq!(commit_error(&mut rooms(true), sql), None, "{sql}");
+    }
+    rooms(true).commit(&format!("PRAGMA foreign_keys=OFF; {REBUILD}"));
+    let mut node = rooms(true);
+    assert!(commit_error(&mut node, &format!("{SAVE}{REBUILD}")).is_some());
+    assert_eq!(commit_error(&mut node, COPY_BACK), None);
+}
+
+#[test]
+fn the_check_follows_savepoints() {
+    for (sql, is_refused) in [
+        (
+            "SAVEPOINT a; DROP TABLE room; ROLLBACK TO a; DELETE FROM post WHERE room = 1;",
+            false,
+        ),
+        ("SAVEPOINT a; DROP TABLE room; RELEASE a;", true),
+        (
+            "DROP TABLE room; SAVEPOINT a; DROP TABLE post; SAVEPOINT b; ROLLBACK TO SAVEPOINT \"A\";",
+            true,
+        ),
+        (
+            "DROP TABLE room; SAVEPOINT a; DROP TABLE post; SAVEPOINT a; ROLLBACK TO a;",
+            false,
+        ),
+        (
+            "DROP TABLE room; SAVEPOINT a; DROP TABLE post; SAVEPOINT a; RELEASE a; ROLLBACK TO a;",
+            true,
+        ),
+    ] {
+        assert_eq!(
+            commit_error(&mut rooms(true), sql).is_some(),
+            is_refused,
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn cleared_references_are_not_hidden_by_new_rows_or_a_new_name() {
+    const MARKS: &str = "DROP TABLE post; CREATE TABLE mark (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE SET NULL, v);
+        INSERT INTO mark VALUES (1, 1, 'x'), (2, 2, 'y');";
+    let rebuilt = |columns: &str, values: &str| {
+        format!(
+            "CREATE TABLE m ({columns}); INSERT INTO m SELECT {values}; DROP TABLE mark; ALTER TABLE m RENAME TO mark;"
+        )
+    };
+    let renamed = "id INTEGER PRIMARY KEY, place REFERENCES room ON DELETE SET NULL, v";
+    let mended = "UPDATE mark SET room = id; INSERT INTO mark VALUES (3, NULL, 'z');";
+    for (rest, is_refused) in [
+        (
+            "INSERT INTO mark VALUES (7, 1, 1), (8, 1, 1);".to_owned(),
+            true,
+        ),
+        (rebuilt(renamed, "* FROM mark"), true),
+        (rebuilt(renamed, "id, id, v FROM mark"), false),
+        (mended.to_owned(), false),
+    ] {
+        let mut node = rooms(true);
+        node.commit(MARKS);
+        let error = commit_error(&mut node, &format!("{REBUILD}{rest}"));
+        assert_eq!(error.is_some(), is_refused, "{rest}: {error:?}");
+    }
+}

@@ -1,0 +1,144 @@
+//! Searching a database's history by what its transactions did to each table.
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::bookmark::Bookmark;
+use crate::difference::RowCounts;
+use crate::moment::Moment;
+use crate::node::HistoryEntry;
+
+/// The most transactions that one request to a node examines.
+pub const SEARCHED_PER_REQUEST_MAX: usize = 16_000;
+
+/// Which transactions to find, going back in time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HistorySearch {
+    /// The search begins with the transaction that led to this state. `None` means the present.
+    pub until: Option<Moment>,
+    /// Finds only transactions that changed this table, and counts only its rows.
+    pub table: Option<String>,
+    /// Finds only transactions that made this kind of change.
+    pub kind: Option<ChangeKind>,
+    /// Finds only transactions that changed at least so many rows of one table, in the way of `kind`.
+    pub min_rows: u64,
+    /// The most transactions to find, from 1 to 1000.
+    pub limit: usize,
+    /// The most transactions to examine.
+    pub search: usize,
+}
+
+impl Default for HistorySearch {
+    fn default() -> Self {
+        Self {
+            until: None,
+            table: None,
+            kind: None,
+            min_rows: 0,
+            limit: 20,
+            search: 100_000,
+        }
+    }
+}
+
+impl HistorySearch {
+    /// Whether it takes the numbers of rows to tell which transactions match.
+    pub fn filters_rows(&self) -> bool {
+        match self.kind {
+            Some(kind) => kind != ChangeKind::Schema,
+            None => self.table.is_some() || self.min_rows > 0,
+        }
+    }
+
+    /// Whether a transaction is among those sought. One whose rows are unknown may be, so it matches.
+    pub fn matches(&self, transaction: &FoundTransaction) -> bool {
+        let table = self.table.as_deref();
+        let mut edits = transaction.entry.schema.iter();
+        let has_edit = edits.any(|it| table.is_none_or(|name| name.eq_ignore_ascii_case(&it.name)));
+        if !self.filters_rows() {
+            return has_edit || self.kind.is_none();
+        }
+        let has_rows = |changed: &ChangedTable| {
+            changed.rows.map_or(table.is_some(), |rows| {
+                let count = match self.kind {
+                    Some(ChangeKind::Insert) => rows.inserted,
+                    Some(ChangeKind::Update) => rows.updated,
+                    Some(ChangeKind::Delete) => rows.deleted,
+                    Some(ChangeKind::Schema) | None => rows.total(),
+                };
+                count >= self.min_rows.max(1)
+            })
+        };
+        let tables = transaction.tables.as_ref();
+        (has_edit && self.kind.is_none() && self.min_rows == 0)
+            || tables.is_none_or(|tables| tables.iter().any(has_rows))
+    }
+}
+
+/// What a transaction can do to a table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
+pub enum ChangeKind {
+    /// The table gained rows.
+    #[display("insert")]
+    Insert,
+    /// Rows got other values.
+    #[display("update")]
+    Update,
+    /// The table lost rows, or was dropped with them.
+    #[display("delete")]
+    Delete,
+    /// A table, index, view or trigger was created, altered or dropped.
+    #[display("schema")]
+    Schema,
+}
+
+impl FromStr for ChangeKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut kinds = [Self::Insert, Self::Update, Self::Delete, Self::Schema].into_iter();
+        let found = kinds.find(|kind| kind.to_string().eq_ignore_ascii_case(text));
+        found.ok_or_else(|| format!("'{text}' is none of insert, update, delete and schema"))
+    }
+}
+
+/// The result of a search.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SearchResult {
+    /// The matching transactions, newest first.
+    pub transactions: Vec<FoundTransaction>,
+    /// How many transactions were examined.
+    pub searched: usize,
+    /// The commit time of the oldest one that was examined.
+    pub searched_back_to: Option<String>,
+    /// The `until` with which the search continues. `None` if it has reached the beginning of the history.
+    pub next: Option<Bookmark>,
+}
+
+/// A transaction, and its net change of each table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FoundTransaction {
+    /// Its time, its bookmarks and its changes of the schema.
+    #[serde(flatten)]
+    pub entry: HistoryEntry,
+    /// The tables whose rows it changed, by name. `None` if its rows were not counted.
+    pub tables: Option<Vec<ChangedTable>>,
+}
+
+/// Makes a transaction whose rows were not counted.
+impl From<HistoryEntry> for FoundTransaction {
+    fn from(entry: HistoryEntry) -> Self {
+        let tables = None;
+        Self { entry, tables }
+    }
+}
+
+/// A table whose rows a transaction changed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangedTable {
+    /// The table's name.
+    pub name: String,
+    /// `None` for a virtual table whose rows only SQLite can read: R*Tree, and FTS5 without its own content.
+    pub rows: Option<RowCounts>,
+}
