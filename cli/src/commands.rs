@@ -13,6 +13,7 @@ mod every_node;
 pub(crate) mod health;
 pub(crate) mod login;
 mod matching;
+pub(crate) mod mcp;
 pub(crate) mod migrations;
 mod private_file;
 pub(crate) mod query;

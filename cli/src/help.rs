@@ -13,7 +13,7 @@ const COMMANDS: [Group; 4] = [
     ("Setup commands", "dev login logout completions"),
     (
         "Database commands",
-        "db shell query migrations statements import export changes usage",
+        "db shell query migrations statements import export changes usage mcp",
     ),
     (
         "Cluster commands",

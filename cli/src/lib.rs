@@ -25,7 +25,7 @@ use tidemark_protocol::node::Role;
 
 pub use crate::access::use_configuration_folder;
 use crate::commands::{
-    audit, cells, changes, cluster, completions, db, dev, health, login, migrations, query,
+    audit, cells, changes, cluster, completions, db, dev, health, login, mcp, migrations, query,
     recover, serve, statements, token, top, transfer, usage, verify, voters, wan,
 };
 use crate::progress::with_spinner;
@@ -70,6 +70,8 @@ enum Command {
     Statements(statements::Args),
     /// Create, list, delete, branch and restore databases
     Db(db::Args),
+    /// Give a coding agent tools for your databases, by the Model Context Protocol
+    Mcp(mcp::Args),
     /// Save a node's URL and your token for all later commands
     Login(login::Args),
     /// Forget the saved connection
@@ -142,6 +144,7 @@ fn run(command: Option<Command>) -> anyhow::Result<()> {
             }
             Some(Command::Cells(args)) => cells::run(args).await,
             Some(Command::Db(args)) => db::run(args).await,
+            Some(Command::Mcp(args)) => mcp::run(args).await,
             Some(Command::Login(args)) => login::login(args).await,
             Some(Command::Logout) => login::logout(),
             Some(Command::Shell(args)) => shell::run(args).await,

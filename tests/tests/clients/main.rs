@@ -10,6 +10,7 @@ mod everyday_files;
 mod libsql;
 #[cfg(feature = "long")]
 mod long;
+mod mcp;
 mod migrators;
 mod npm;
 mod npm_project;

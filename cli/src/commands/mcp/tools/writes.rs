@@ -1,0 +1,213 @@
+//! The tools that change something.
+//!
+//! Each looks its database up once, checks that the agent may change it, and from then on uses its UUID. Each answers with the way
+//! to undo what it did.
+
+use anyhow::{Context as _, anyhow, ensure};
+use serde::Deserialize;
+use tidemark_client::{Bookmark, CompareQuery, DatabaseInfo, Error, Moment, Past, Statement};
+use tidemark_migrations::script;
+use tidemark_protocol::failure_texts;
+
+use super::{Answer, Tools, read_only, with_differences};
+use crate::commands::db::find_database;
+use crate::moment::{self, short};
+use crate::output::counted;
+
+/// The most branches that the agent may have at once. Each is a whole copy, on every voter.
+const BRANCHES_MAX: usize = 10;
+/// The most rows that `copy_rows` writes, each by a statement of its own.
+const COPIED_ROWS_MAX: usize = 10_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CopyArguments {
+    database: String,
+    from_database: Option<String>,
+    at: Option<String>,
+    select: String,
+    write: String,
+}
+
+impl Tools {
+    pub(super) fn may_change(&self, database: &DatabaseInfo) -> bool {
+        self.branches.lock().contains(&database.uuid)
+            || self.allowed.iter().any(|it| it.matches(&database.name))
+    }
+
+    async fn find_writable(&self, database: &str) -> anyhow::Result<DatabaseInfo> {
+        let info = find_database(&self.client, Some(database)).await?;
+        ensure!(
+            self.may_change(&info),
+            "nothing was changed: you may change only branches that you have made since this server started, and {0} is none. \
+             Make a branch of it, or ask the user, who can make the change or start the server with --allow-writes {0}",
+            info.name
+        );
+        Ok(info)
+    }
+
+    pub(super) async fn branch(
+        &self,
+        database: &str,
+        label: Option<String>,
+        at: Option<String>,
+    ) -> anyhow::Result<String> {
+        let count = self.branches.lock().len();
+        ensure!(
+            count < BRANCHES_MAX,
+            "you have {count} branches already; delete one with delete_branch"
+        );
+        let parent = find_database(&self.client, Some(database)).await?;
+        // The fixed part of the name lets a token cover these branches, and keeps them from taking a name that others will need.
+        let label = label.unwrap_or_else(|| format!("{:06x}", fastrand::u32(..1 << 24)));
+        let name = format!("{}-agent-{label}", parent.name);
+        let at = self.past(&parent.uuid, at).await?;
+        let made = self.client.branch_database(&parent.uuid, &name, at).await;
+        let made = made.with_context(|| format!("create the branch {name}"))?;
+        self.branches.lock().push(made.uuid);
+        Ok(format!(
+            "Created {name} from {}. You may change it. To undo this, call delete_branch.",
+            parent.name
+        ))
+    }
+
+    pub(super) async fn delete_branch(&self, database: &str) -> anyhow::Result<String> {
+        let DatabaseInfo { name, uuid, .. } = find_database(&self.client, Some(database)).await?;
+        ensure!(
+            self.branches.lock().contains(&uuid),
+            "nothing was deleted: {name} is no branch that you have made since this server started. The user can run `tidemark db delete {name}`"
+        );
+        self.client.delete_database(&uuid).await?;
+        self.branches.lock().retain(|it| *it != uuid);
+        Ok(format!(
+            "Deleted {name}. To undo this, the user can run `tidemark db undelete {uuid}`."
+        ))
+    }
+
+    pub(super) async fn migrate(&self, database: &str, sql: &str) -> anyhow::Result<String> {
+        let info = self.find_writable(database).await?;
+        let sql = script::prepare(sql)?;
+        let check = if script::drops_table(&sql) {
+            "PRAGMA check_drops;"
+        } else {
+            ""
+        };
+        let before = self.client.current_bookmark(&info.uuid).await?;
+        let ran = self
+            .client
+            .run_script(&info.uuid, &format!("{check}{sql}"))
+            .await;
+        let after = ran.map_err(|error| explain(&error, before))?.bookmark;
+        let after = after.and_then(|it| it.parse().ok());
+        Ok(self
+            .report("The SQL was committed", &info, before, after)
+            .await)
+    }
+
+    pub(super) async fn restore(&self, database: &str, to: &str) -> anyhow::Result<String> {
+        let info = self.find_writable(database).await?;
+        let to = self
+            .client
+            .find_bookmark(&info.uuid, moment::parse(to).context("to")?)
+            .await?;
+        let before = self.client.current_bookmark(&info.uuid).await?;
+        let restored = self
+            .client
+            .restore_database(&info.uuid, Past::Bookmark(to))
+            .await;
+        let restored = restored.map_err(|error| explain(&error, before))?;
+        let done = format!("The state {} was restored", short(to));
+        Ok(self
+            .report(
+                &done,
+                &info,
+                restored.previous_bookmark,
+                Some(restored.bookmark),
+            )
+            .await)
+    }
+
+    /// Reads rows from any state, and writes them without passing them through the agent.
+    pub(super) async fn copy_rows(&self, arguments: CopyArguments) -> anyhow::Result<String> {
+        let info = self.find_writable(&arguments.database).await?;
+        ensure!(
+            !script::drops_table(&arguments.write),
+            "write must not drop a table; use migrate for that"
+        );
+        let select = read_only::query(&arguments.select, COPIED_ROWS_MAX + 1).context("select")?;
+        let source = arguments.from_database.as_ref().unwrap_or(&info.uuid);
+        let read = self.read(source, &select, Vec::new(), arguments.at).await?;
+        let rows = read
+            .await
+            .context("select")?
+            .results
+            .pop()
+            .unwrap_or_default()
+            .rows;
+        ensure!(!rows.is_empty(), "nothing was changed: select has no rows");
+        ensure!(
+            rows.len() <= COPIED_ROWS_MAX,
+            "nothing was changed: select has more than {COPIED_ROWS_MAX} rows. Copy them in parts, by ranges of their key"
+        );
+        let done = format!(
+            "The statement ran for {}, and was committed",
+            counted(rows.len() as u64, "row")
+        );
+        let statements = rows.into_iter().map(|params| Statement {
+            sql: arguments.write.clone(),
+            params,
+        });
+        let before = self.client.current_bookmark(&info.uuid).await?;
+        let written = self.client.database(&info.uuid).batch(statements).await;
+        let after = written.map_err(|error| explain(&error, before))?.bookmark;
+        Ok(self
+            .report(&done, &info, before, after.and_then(|it| it.parse().ok()))
+            .await)
+    }
+
+    /// Describes a write that has taken effect, so it cannot fail.
+    async fn report(
+        &self,
+        done: &str,
+        database: &DatabaseInfo,
+        before: Bookmark,
+        after: Option<Bookmark>,
+    ) -> String {
+        let mut answer = Answer::default();
+        answer.say(format!(
+            "{done} in {}. To undo this and all later writes, call restore with to: {before}",
+            database.name
+        ));
+        if let Some(after) = after {
+            answer.say(format!("The new state is {}.", short(after)));
+        }
+        let query = CompareQuery {
+            from: Some(Moment::Bookmark(before)),
+            to: after.map(Moment::Bookmark),
+            ..CompareQuery::default()
+        };
+        match self.client.compare_states(&database.uuid, &query).await {
+            Ok(found) => with_differences(answer, found),
+            Err(_) => {
+                answer.say("What it changed could not be counted. The tool difference shows that, or says why it cannot.");
+                answer.finish("")
+            }
+        }
+    }
+}
+
+/// Says whether a write that has failed may have taken effect.
+fn explain(error: &Error, before: Bookmark) -> anyhow::Error {
+    let text = error.to_string();
+    if error.may_have_happened() {
+        anyhow!(
+            "{text}. It may have taken effect, so check with history before you repeat it. The state before was {before}"
+        )
+    } else if let Some(harm) = failure_texts::why_check_drops_failed(&text) {
+        anyhow!(
+            "nothing was changed: {harm}. If those rows should go, delete or change them before the DROP TABLE"
+        )
+    } else {
+        anyhow!("nothing was changed: {text}")
+    }
+}
