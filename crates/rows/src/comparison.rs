@@ -32,7 +32,7 @@ const HASHES_MAX: usize = if cfg!(test) { 64 } else { 1 << 20 };
 
 /// A database state that can also run SQL. Only SQLite can read the rows of R*Tree, and of FTS5 without its own content.
 pub trait Queryable: Pages {
-    /// Runs a query, and calls `take` for each value of each row. Returns `false` on failure, which causes [`Error::Stopped`].
+    /// Runs a query, and calls `take` for each value of each row. Returns `false` on failure: the table is then not counted.
     fn select(&self, sql: &str, take: &mut dyn FnMut(ValueRef<'_>)) -> bool;
 }
 
@@ -48,7 +48,7 @@ pub struct Detail<'a> {
 /// The result of [`compare_pages`].
 pub(crate) struct Compared {
     pub(crate) differences: Vec<ObjectDifference>,
-    /// The virtual tables that may differ, and whose rows only SQL could have counted.
+    /// The virtual tables that may differ, and whose rows could not be read.
     pub(crate) uncounted: Vec<String>,
 }
 
@@ -136,10 +136,10 @@ pub(crate) fn compare_pages(
             [None, Some(rows)] if pair.table.has_rows() => {
                 rows.for_each(|row| note(Change::Delete(row)))?;
             }
-            _ if sql.is_none() && sides.iter().flatten().any(|it| !it.table.has_rows()) => {
-                uncounted.push(difference.name.clone());
-            }
-            _ => difference.counts = count_keyless_differences(sides, sql)?,
+            _ => match count_keyless_differences(sides, sql) {
+                Err(Error::Stopped) => uncounted.push(difference.name.clone()),
+                counts => difference.counts = counts?,
+            },
         }
         if !difference.differs_only_in_index() || (is_touched && !pair.table.has_rows()) {
             found.push(difference);
@@ -315,6 +315,7 @@ fn project(table: &Table, columns: &[usize]) -> Table {
 }
 
 /// Counts the differing rows of a table without a key, which may have duplicates. `sides` has its rows now and then.
+/// Fails with [`Error::Stopped`] if they need SQL, and that cannot run.
 fn count_keyless_differences(
     sides: [Option<Rows<'_>>; 2],
     sql: Option<[&dyn Queryable; 2]>,

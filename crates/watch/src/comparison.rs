@@ -119,9 +119,15 @@ impl Queryable for State<'_> {
         let read = self
             .view
             .read_tracked(&[statement], &Control::until(self.deadline), &mut sink);
-        read.result
-            .map_err(|error| self.error.set(Some(error)))
-            .is_ok()
+        match read.result {
+            Ok(_) => true,
+            // Some virtual tables cannot be scanned, such as one whose external content was dropped. The others are still compared.
+            Err(ReadError::Sql(_)) => false,
+            Err(error) => {
+                self.error.set(Some(error));
+                false
+            }
+        }
     }
 }
 

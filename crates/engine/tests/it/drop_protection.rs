@@ -115,23 +115,30 @@ fn the_check_follows_savepoints() {
 }
 
 #[test]
-fn cleared_references_are_not_hidden_by_new_rows_or_a_new_name() {
+fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
     const MARKS: &str = "DROP TABLE post; CREATE TABLE mark (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE SET NULL, v);
-        INSERT INTO mark VALUES (1, 1, 'x'), (2, 2, 'y');";
+        INSERT INTO mark VALUES (1, 1, 'x'), (2, 2, 'y'), (4, NULL, 'x'), (5, NULL, 'y');";
     let rebuilt = |columns: &str, values: &str| {
         format!(
             "CREATE TABLE m ({columns}); INSERT INTO m SELECT {values}; DROP TABLE mark; ALTER TABLE m RENAME TO mark;"
         )
     };
     let renamed = "id INTEGER PRIMARY KEY, place REFERENCES room ON DELETE SET NULL, v";
-    let mended = "UPDATE mark SET room = id; INSERT INTO mark VALUES (3, NULL, 'z');";
+    let mended = "UPDATE mark SET room = id WHERE id < 3; INSERT INTO mark VALUES (3, NULL, 'z');";
     for (rest, is_refused) in [
         (
             "INSERT INTO mark VALUES (7, 1, 1), (8, 1, 1);".to_owned(),
             true,
         ),
         (rebuilt(renamed, "* FROM mark"), true),
-        (rebuilt(renamed, "id, id, v FROM mark"), false),
+        (
+            rebuilt(renamed, "id, iif(id < 3, id, NULL), v FROM mark"),
+            false,
+        ),
+        (
+            "UPDATE mark SET room = id - 3 WHERE id > 3;".to_owned(),
+            true,
+        ),
         (mended.to_owned(), false),
     ] {
         let mut node = rooms(true);

@@ -126,10 +126,15 @@ fn rows_that_pages_do_not_show_are_counted_too() {
 
 #[test]
 fn a_search_index_without_content_differs_although_its_rows_do_not() {
-    let (now, past) = states(
-        "CREATE VIRTUAL TABLE search USING fts5(text, content=''); INSERT INTO search(rowid, text) VALUES (1, 'ebb')",
-        "INSERT INTO search(search, rowid, text) VALUES ('delete', 1, 'ebb'); INSERT INTO search(rowid, text) VALUES (1, 'flood')",
-    );
-    let expected = difference("table", "search", SchemaChange::Same, [0; 3]);
-    assert_eq!(compare(&now, &past, true).unwrap(), [expected]);
+    // SQLite cannot even list the rows of the second.
+    for options in ["content=''", "content='', columnsize=0"] {
+        let (now, past) = states(
+            &format!(
+                "CREATE VIRTUAL TABLE search USING fts5(text, {options}); INSERT INTO search(rowid, text) VALUES (1, 'ebb')"
+            ),
+            "INSERT INTO search(search, rowid, text) VALUES ('delete', 1, 'ebb'); INSERT INTO search(rowid, text) VALUES (1, 'flood')",
+        );
+        let expected = difference("table", "search", SchemaChange::Same, [0; 3]);
+        assert_eq!(compare(&now, &past, true).unwrap(), [expected]);
+    }
 }

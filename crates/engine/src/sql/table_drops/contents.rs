@@ -56,6 +56,9 @@ struct Column {
     filled: u64,
     /// The sum of the hashes of its values.
     checksum: u64,
+    /// With `cleared`: samples of the rows that have a reference, and of those that have none. Each row is the hash of its columns
+    /// that no key clears, and the hashes are sorted.
+    samples: [Arc<[u64]>; 2],
 }
 
 impl TableDigest {
@@ -126,9 +129,11 @@ impl TableDigest {
         }
         let mut rows = select(connection, &list.join(", "), table)?;
         let (mut count, mut sample) = (0, Vec::new());
+        let keys = Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
+        let mut by_key = vec![[Vec::new(), Vec::new()]; keys.len()];
         while rows.step()? == Step::Row {
             count += 1;
-            let mut row = 0;
+            let (mut row, mut rest) = (0, 0);
             for (index, column) in columns.iter_mut().enumerate() {
                 let value = hash(rows.column(index));
                 column.filled += u64::from(value.is_some());
@@ -137,6 +142,15 @@ impl TableDigest {
                 if !column.is_automatic {
                     row = xxh3_64_with_seed(&value.to_le_bytes(), row);
                 }
+                if column.cleared.is_none() {
+                    rest = xxh3_64_with_seed(&value.to_le_bytes(), rest);
+                }
+            }
+            for (at, samples) in keys.iter().zip(&mut by_key).filter(|_| rest % stride == 0) {
+                let sample = &mut samples[usize::from(matches!(rows.column(*at), ValueRef::Null))];
+                if ((sample.len() * keys.len()) as u64) < 2 * SAMPLE_ROWS {
+                    sample.push(rest);
+                }
             }
             // Cap the sample: the stride alone does not bound it if the table has grown or has many equal rows.
             if row % stride == 0 && (sample.len() as u64) < 4 * SAMPLE_ROWS {
@@ -144,6 +158,12 @@ impl TableDigest {
             }
         }
         sample.sort_unstable();
+        for (at, samples) in keys.into_iter().zip(by_key) {
+            columns[at].samples = samples.map(|mut sample| {
+                sample.sort_unstable();
+                sample.into()
+            });
+        }
         Ok(Self {
             count,
             is_virtual: false,
@@ -181,8 +201,19 @@ impl TableDigest {
             false => now.count.saturating_sub(self.count),
         };
         let keys = self.pairs(now).filter(|(had, _)| had.cleared.is_some());
-        let mut counts =
-            keys.map(|(had, has)| (&*had.name, had.filled, has.filled.saturating_sub(added)));
+        let mut counts = keys.map(|(had, has)| {
+            // Other rows may have been given references meanwhile, so also look for the very rows that had one.
+            let ([with, without], [_, without_now]) = (&had.samples, &has.samples);
+            let is_cleared =
+                |row: &&u64| with.binary_search(row).is_ok() && without.binary_search(row).is_err();
+            let cleared = without_now.iter().filter(is_cleared).count() as u64;
+            let kept = has.filled.saturating_sub(added);
+            (
+                &*had.name,
+                had.filled,
+                kept.min(had.filled.saturating_sub(cleared)),
+            )
+        });
         counts.find(|(_, had, has)| has < had)
     }
 
@@ -245,6 +276,7 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
             cleared: rows.text(2),
             filled: 0,
             checksum: 0,
+            samples: Default::default(),
         });
     }
     Ok(columns)
