@@ -9,6 +9,7 @@
 //! 4. After the last statement, any unresolved loss or remaining duplicate is an error.
 
 mod contents;
+mod referring_rows;
 mod step;
 
 use std::collections::BTreeSet;
@@ -181,7 +182,7 @@ impl DropEffects {
         let has_lost_rows = now.count < before.count;
         if let Some(loss) = self.losses.iter_mut().find(|it| it.table == table) {
             loss.has_lost_rows |= has_lost_rows;
-        } else if has_lost_rows || before.cleared_in(now).is_some() {
+        } else if has_lost_rows || before.cleared_in(now, false).is_some() {
             self.losses.push(LostRows {
                 table: table.to_owned(),
                 dropped: dropped.to_owned(),
@@ -204,7 +205,7 @@ impl DropEffects {
             let is_back = |now: TableDigest| {
                 let is_converted = target == Some(loss.table.as_str()) && before.resembles(&now);
                 let has_rows = !loss.has_lost_rows || before.is_within(&now) || is_converted;
-                has_rows && before.cleared_in(&now).is_none()
+                has_rows && before.cleared_in(&now, loss.has_lost_rows).is_none()
             };
             let now = before.read_again(connection, &loss.table)?;
             if !now.is_some_and(is_back) {
@@ -227,7 +228,7 @@ impl DropEffects {
             let now = before.read_again(connection, table)?;
             let has_rows = |now: &&TableDigest| !loss.has_lost_rows || now.count >= before.count;
             let cleared = now.as_ref().filter(has_rows);
-            harm.insert(match cleared.and_then(|now| before.cleared_in(now)) {
+            harm.insert(match cleared.and_then(|now| before.cleared_in(now, loss.has_lost_rows)) {
                 Some((column, had, has)) => format!(
                     "dropping \"{dropped}\" clears references in \"{table}\".\"{column}\" ({had} before, {has} after)"
                 ),

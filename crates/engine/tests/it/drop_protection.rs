@@ -139,11 +139,54 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
             "UPDATE mark SET room = id - 3 WHERE id > 3;".to_owned(),
             true,
         ),
+        (
+            "UPDATE mark SET v = upper(v), room = nullif(max(id - 3, 0), 0);".to_owned(),
+            true,
+        ),
+        (
+            rebuilt(renamed, "id + 10, iif(id > 3, 1, NULL), upper(v) FROM mark"),
+            true,
+        ),
+        (rebuilt(renamed, "id + 10, 1, upper(v) FROM mark"), false),
         (mended.to_owned(), false),
+        (format!("UPDATE mark SET v = upper(v); {mended}"), false),
     ] {
         let mut node = rooms(true);
         node.commit(MARKS);
         let error = commit_error(&mut node, &format!("{REBUILD}{rest}"));
         assert_eq!(error.is_some(), is_refused, "{rest}: {error:?}");
     }
+}
+
+#[test]
+fn a_backfill_hides_no_cleared_reference_in_a_large_table_or_one_without_a_key() {
+    const BACKFILL: &str = "UPDATE mark SET v = -v, room = iif(id > 2, 1, NULL);";
+    const COPY_BACK: &str = "UPDATE mark SET room = 1 WHERE id <= 2;";
+    for (key, rows) in [("INTEGER PRIMARY KEY", 300_000), ("", 4)] {
+        let mut node = rooms(true);
+        node.commit(&format!(
+            "DROP TABLE post; CREATE TABLE mark (id {key}, room REFERENCES room ON DELETE SET NULL, v);
+             WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c LIMIT {rows})
+             INSERT INTO mark SELECT n, iif(n <= 2, n, NULL), n FROM c;"
+        ));
+        let error = node.refused(&format!("{REBUILD}{BACKFILL}"));
+        assert!(
+            error.contains(r#""mark"."room" (2 before, 0 after)"#),
+            "{error}"
+        );
+        node.commit(&format!("{REBUILD}{COPY_BACK}"));
+    }
+}
+
+#[test]
+fn rows_with_and_without_references_may_come_back_under_new_keys() {
+    let mut node = rooms(true);
+    node.commit(
+        "DROP TABLE post; CREATE TABLE author (id INTEGER PRIMARY KEY); INSERT INTO author VALUES (1);
+         CREATE TABLE post (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE CASCADE, author REFERENCES author ON DELETE SET NULL);
+         INSERT INTO post VALUES (2, 1, 1), (7, 2, NULL);",
+    );
+    node.commit(&format!(
+        "{SAVE}{REBUILD} INSERT INTO post (room, author) SELECT room, author FROM kept;"
+    ));
 }

@@ -7,18 +7,21 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::referring_rows::{Collector, ReferringRows, Search};
 use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
 /// The approximate number of row hashes sampled from a large table. Counts and column checksums still cover all rows.
 const SAMPLE_ROWS: u64 = 1 << 17;
 
-/// For each column of an ordinary table: its name, whether SQLite generates its values, and what a key's action sets it to.
+/// For each column of an ordinary table: its name, whether SQLite generates its values, what a key's action sets it to, and
+/// whether it is part of the primary key.
 const COLUMNS: &CStr = c"
     SELECT lower(c.name),
         c.pk > 0 AND count(k.id) = 0 AND (upper(c.type) = 'INTEGER' OR c.dflt_value IS NOT NULL)
             AND NOT EXISTS (SELECT 1 FROM pragma_table_info(t.name, 'main') WHERE pk > 1),
-        max(CASE k.on_delete WHEN 'SET NULL' THEN 'NULL' WHEN 'SET DEFAULT' THEN coalesce(c.dflt_value, 'NULL') END)
+        max(CASE k.on_delete WHEN 'SET NULL' THEN 'NULL' WHEN 'SET DEFAULT' THEN coalesce(c.dflt_value, 'NULL') END),
+        c.pk > 0
     FROM sqlite_schema t, pragma_table_info(t.name, 'main') c
         LEFT JOIN pragma_foreign_key_list(t.name, 'main') k ON lower(k.\"from\") = lower(c.name)
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(t.name) = ?1
@@ -56,9 +59,12 @@ struct Column {
     filled: u64,
     /// The sum of the hashes of its values.
     checksum: u64,
-    /// With `cleared`: samples of the rows that have a reference, and of those that have none. Each row is the hash of its columns
-    /// that no key clears, and the hashes are sorted.
-    samples: [Arc<[u64]>; 2],
+    /// The column tells the rows apart: it is part of the primary key, or the table has none, and no foreign key clears it.
+    is_identifying: bool,
+    /// With `cleared`: the rows that had a reference when the table was first read.
+    referring: Option<ReferringRows>,
+    /// How many of those were not found with a reference when it was read again.
+    missing: u64,
 }
 
 impl TableDigest {
@@ -129,11 +135,18 @@ impl TableDigest {
         }
         let mut rows = select(connection, &list.join(", "), table)?;
         let (mut count, mut sample) = (0, Vec::new());
-        let keys = Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
-        let mut by_key = vec![[Vec::new(), Vec::new()]; keys.len()];
+        let followed =
+            Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
+        let (mut collectors, mut searches) = (Vec::new(), Vec::new());
+        for &at in &followed {
+            match columns[at].referring.take() {
+                None => collectors.push((at, Collector::new(followed.len()))),
+                Some(wanted) => searches.push((at, Search::new(wanted))),
+            }
+        }
         while rows.step()? == Step::Row {
             count += 1;
-            let (mut row, mut rest) = (0, 0);
+            let (mut row, mut key) = (0, 0);
             for (index, column) in columns.iter_mut().enumerate() {
                 let value = hash(rows.column(index));
                 column.filled += u64::from(value.is_some());
@@ -142,15 +155,16 @@ impl TableDigest {
                 if !column.is_automatic {
                     row = xxh3_64_with_seed(&value.to_le_bytes(), row);
                 }
-                if column.cleared.is_none() {
-                    rest = xxh3_64_with_seed(&value.to_le_bytes(), rest);
+                if column.is_identifying {
+                    key = xxh3_64_with_seed(&value.to_le_bytes(), key);
                 }
             }
-            for (at, samples) in keys.iter().zip(&mut by_key).filter(|_| rest % stride == 0) {
-                let sample = &mut samples[usize::from(matches!(rows.column(*at), ValueRef::Null))];
-                if ((sample.len() * keys.len()) as u64) < 2 * SAMPLE_ROWS {
-                    sample.push(rest);
-                }
+            let mut refers = |at: &usize| !matches!(rows.column(*at), ValueRef::Null);
+            for (_, collector) in collectors.iter_mut().filter(|(at, _)| refers(at)) {
+                collector.add(key);
+            }
+            for (_, search) in searches.iter_mut().filter(|(at, _)| refers(at)) {
+                search.add(key);
             }
             // Cap the sample: the stride alone does not bound it if the table has grown or has many equal rows.
             if row % stride == 0 && (sample.len() as u64) < 4 * SAMPLE_ROWS {
@@ -158,11 +172,11 @@ impl TableDigest {
             }
         }
         sample.sort_unstable();
-        for (at, samples) in keys.into_iter().zip(by_key) {
-            columns[at].samples = samples.map(|mut sample| {
-                sample.sort_unstable();
-                sample.into()
-            });
+        for (at, collector) in collectors {
+            columns[at].referring = Some(collector.finish());
+        }
+        for (at, search) in searches {
+            columns[at].missing = search.missing;
         }
         Ok(Self {
             count,
@@ -194,25 +208,24 @@ impl TableDigest {
         now.count == self.count && 2 * alike >= all
     }
 
-    /// Returns a foreign key's column that has fewer references in `now`, with both counts. Those of added rows do not count.
-    pub(super) fn cleared_in(&self, now: &Self) -> Option<(&str, u64, u64)> {
-        let added = match self.is_within(now) {
+    /// Returns a foreign key's column in which rows have lost their references in `now`, with the number of references before, and
+    /// of those that were kept. Rows that were deleted and copied back (`were_deleted`) may have new keys.
+    pub(super) fn cleared_in(&self, now: &Self, were_deleted: bool) -> Option<(&str, u64, u64)> {
+        let is_within = self.is_within(now);
+        let added = match is_within {
             true => 0,
             false => now.count.saturating_sub(self.count),
         };
         let keys = self.pairs(now).filter(|(had, _)| had.cleared.is_some());
         let mut counts = keys.map(|(had, has)| {
-            // Other rows may have been given references meanwhile, so also look for the very rows that had one.
-            let ([with, without], [_, without_now]) = (&had.samples, &has.samples);
-            let is_cleared =
-                |row: &&u64| with.binary_search(row).is_ok() && without.binary_search(row).is_err();
-            let cleared = without_now.iter().filter(is_cleared).count() as u64;
-            let kept = has.filled.saturating_sub(added);
-            (
-                &*had.name,
-                had.filled,
-                kept.min(had.filled.saturating_sub(cleared)),
-            )
+            let is_copy = were_deleted && (is_within || had.checksum == has.checksum);
+            // A row that is not found may only have another key. It has lost nothing if every row has a reference.
+            let cleared = match is_copy {
+                true => 0,
+                false => has.missing.min(now.count - has.filled),
+            };
+            let kept = has.filled.saturating_sub(added).min(had.filled - cleared);
+            (&*had.name, had.filled, kept)
         });
         counts.find(|(_, had, has)| has < had)
     }
@@ -276,8 +289,14 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
             cleared: rows.text(2),
             filled: 0,
             checksum: 0,
-            samples: Default::default(),
+            is_identifying: rows.integer(3) != 0,
+            referring: None,
+            missing: 0,
         });
+    }
+    let has_key = columns.iter().any(|it| it.is_identifying);
+    for column in &mut columns {
+        column.is_identifying = column.cleared.is_none() && (column.is_identifying || !has_key);
     }
     Ok(columns)
 }
