@@ -182,7 +182,7 @@ impl Client {
             );
             let made = made
                 .await
-                .map_err(|it| explain_old_node(it, "copy a template"))?;
+                .map_err(|it| explain_missing_route(it, "0.3.0", "copy a template"))?;
             return self.ensure_reads(made, database.reads).await;
         }
         let made = self.post_for_result(self.databases_path(), &database, self.deadline());
@@ -394,7 +394,7 @@ impl Client {
                 .call(&self.new_call(Method::GET, path, Effect::None))
                 .await;
             let page: Vec<MatchedDatabase> = reply
-                .map_err(|it| explain_old_node(it, "list by a pattern"))?
+                .map_err(|it| explain_missing_route(it, "0.3.0", "list by a pattern"))?
                 .result()?;
             match page.last() {
                 None => return Ok(databases),
@@ -417,7 +417,8 @@ impl Client {
         let path = self.database_path(name_or_uuid, Some("script"))?;
         let body = serde_json::json!({ "sql": sql });
         let reply = self.post(path, &body, self.deadline()).await;
-        let reply = reply.map_err(|it| explain_old_node(it, "run a script in one request"))?;
+        let reply = reply
+            .map_err(|it| explain_missing_route(it, "0.3.0", "run a script in one request"))?;
         let element = reply.result::<Vec<Element>>()?.pop();
         Ok(Outcome {
             meta: element.map(|it| it.meta).unwrap_or_default(),
@@ -556,12 +557,7 @@ impl Client {
     }
 }
 
-/// Rewords the error from a node too old to have the route. The HTTP status alone would suggest a missing database.
-pub(crate) fn explain_old_node(error: Error, doing: &str) -> Error {
-    explain_missing_route(error, "0.3.0", doing)
-}
-
-/// Like [`explain_old_node`], for a route that nodes have had since `version`.
+/// Rewords the error from a node before `version`, which lacks the route. The HTTP status alone would suggest a missing database.
 pub(crate) fn explain_missing_route(error: Error, version: &str, doing: &str) -> Error {
     if !is_missing_route(&error) {
         return error;

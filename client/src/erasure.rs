@@ -4,7 +4,7 @@ use reqwest::Method;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::erasure::{Branches, ERASURES_PATH, EraseBody, Erasure};
 
-use crate::admin::explain_old_node;
+use crate::admin::explain_missing_route;
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::transport::Effect;
@@ -18,7 +18,7 @@ impl Client {
             .call(&self.new_call(Method::GET, path, Effect::None))
             .await;
         reply
-            .map_err(|it| explain_old_node(it, "erase a database"))?
+            .map_err(|it| explain_missing_route(it, "0.3.0", "erase a database"))?
             .result()
     }
 

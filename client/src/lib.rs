@@ -148,7 +148,7 @@ pub use tidemark_protocol::changes::{
 pub use tidemark_protocol::contract::Past;
 pub use tidemark_protocol::d1::{ReadReplication, ReplicationMode};
 pub use tidemark_protocol::difference::{
-    CompareQuery, Comparison, ObjectDifference, RowCounts, RowDifference,
+    CompareQuery, Comparison, ObjectDifference, RestoreChanges, RowCounts, RowDifference,
 };
 pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase, Remains};

@@ -3,14 +3,14 @@
 use reqwest::Method;
 use serde::Deserialize;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
-use tidemark_protocol::difference::{CompareQuery, Comparison};
+use tidemark_protocol::difference::{CompareQuery, Comparison, RestoreChanges};
 use tidemark_protocol::history_search::{
     ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
 
-use crate::admin::{explain_missing_route, explain_old_node, is_missing_route};
+use crate::admin::{explain_missing_route, is_missing_route};
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::{Call, Effect};
@@ -188,21 +188,24 @@ impl Client {
 
     /// Reports what a restore of a past state would change in a database, by table, and changes nothing. The client's deadline does
     /// not apply: the call waits while the leader makes progress.
+    pub async fn restore_changes(
+        &self,
+        name_or_uuid: &str,
+        to: Past,
+    ) -> Result<RestoreChanges, Error> {
+        let route = format!("preview?{}", parameter(to.into()));
+        let mut call = self.history_call(name_or_uuid, &route)?;
+        call.deadline = LONG_WORK_MAX;
+        self.call(&call).await?.result()
+    }
+
+    /// Like [`Client::restore_changes`], but does not say which tables could not be counted.
     pub async fn preview_restore(
         &self,
         name_or_uuid: &str,
         to: Past,
     ) -> Result<Vec<Difference>, Error> {
-        #[derive(Deserialize)]
-        struct Preview {
-            differences: Vec<Difference>,
-        }
-
-        let route = format!("preview?{}", parameter(to.into()));
-        let mut call = self.history_call(name_or_uuid, &route)?;
-        call.deadline = LONG_WORK_MAX;
-        let preview: Preview = self.call(&call).await?.result()?;
-        Ok(preview.differences)
+        Ok(self.restore_changes(name_or_uuid, to).await?.differences)
     }
 
     /// Brings a database back to a past state, as one more write.
@@ -222,7 +225,7 @@ impl Client {
     ) -> Result<Restored, Error> {
         let route = format!("restore_if?{}&if_bookmark={newest}", parameter(to.into()));
         let restored = self.restore(name_or_uuid, &route).await;
-        restored.map_err(|it| explain_old_node(it, "restore under a condition"))
+        restored.map_err(|it| explain_missing_route(it, "0.3.0", "restore under a condition"))
     }
 
     async fn restore(&self, database: &str, route: &str) -> Result<Restored, Error> {

@@ -57,6 +57,9 @@ pub struct ObjectDifference {
     /// The numbers of all rows that differ.
     #[serde(flatten)]
     pub counts: RowCounts,
+    /// This is a virtual table whose rows SQLite cannot list. Any of them may differ, although `counts` has only zeros.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uncounted: bool,
     /// Some or all of those rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rows: Vec<RowDifference>,
@@ -66,7 +69,7 @@ impl ObjectDifference {
     /// Whether this is a virtual table with the same definition and rows, but another stored index. A full-text table without
     /// content shows nothing else of its changes.
     pub fn differs_only_in_index(&self) -> bool {
-        self.schema.is_none() && self.counts.total() == 0
+        self.schema.is_none() && self.counts.total() == 0 && !self.uncounted
     }
 }
 
@@ -99,6 +102,28 @@ pub struct RowDifference {
     /// The same in the second state, unless the row was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<Vec<(String, String)>>,
+}
+
+/// What a restore would change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RestoreChanges {
+    /// The objects that differ, ordered by type and name.
+    pub differences: Vec<Difference>,
+    /// The virtual tables among them whose rows SQLite cannot list. Any of those rows may differ, although the counts are 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncounted: Vec<String>,
+}
+
+/// Takes the way from the past state to the present.
+impl From<Vec<ObjectDifference>> for RestoreChanges {
+    fn from(found: Vec<ObjectDifference>) -> Self {
+        let uncounted = found.iter().filter(|it| it.uncounted);
+        Self {
+            uncounted: uncounted.map(|it| it.name.clone()).collect(),
+            differences: found.into_iter().map(Difference::from).collect(),
+        }
+    }
 }
 
 /// Describes the way from a past state to the present as what a restore of that state would change.

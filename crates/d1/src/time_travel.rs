@@ -18,7 +18,8 @@ use tidemark_gateway::http::paths::{self, DatabasePath};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
-use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery, Moment, Preview, Restored};
+use tidemark_protocol::difference::RestoreChanges;
+use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
@@ -206,7 +207,8 @@ pub(super) fn restored(restored: Restored) -> Response {
 struct PreviewResult {
     bookmark: String,
     present_bookmark: String,
-    differences: Vec<Difference>,
+    #[serde(flatten)]
+    changes: RestoreChanges,
 }
 
 /// Reports what a restore would change, and changes nothing.
@@ -223,7 +225,7 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
             let previewed = PreviewResult {
                 bookmark: preview.past.to_string(),
                 present_bookmark: preview.present.to_string(),
-                differences: preview.differences,
+                changes: preview.changes,
             };
             Ok(envelope::success(&previewed, None))
         })

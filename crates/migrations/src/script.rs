@@ -80,6 +80,9 @@ pub fn prepare(text: &str) -> anyhow::Result<String> {
     Ok(sql)
 }
 
+/// Goes before a script that [drops a table](drops_table), so that the node checks the rows of the other tables.
+pub const CHECK_DROPS: &str = "PRAGMA check_drops;";
+
 pub fn drops_table(sql: &str) -> bool {
     let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
     pairs.any(|(first, second)| first.is("drop") && second.is("table"))

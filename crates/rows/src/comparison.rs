@@ -45,13 +45,6 @@ pub struct Detail<'a> {
     pub rows: usize,
 }
 
-/// The result of [`compare_pages`].
-pub(crate) struct Compared {
-    pub(crate) differences: Vec<ObjectDifference>,
-    /// The virtual tables that may differ, and whose rows could not be read.
-    pub(crate) uncounted: Vec<String>,
-}
-
 /// Lists the tables, indexes, views and triggers that differ, by kind and name. `differing` must have every page that is in both
 /// states and differs.
 pub fn compare(
@@ -62,8 +55,7 @@ pub fn compare(
     detail: Detail<'_>,
 ) -> Result<Vec<ObjectDifference>> {
     let known = (layouts, &mut Schema::default());
-    let compared = compare_pages([now, then], Some([now, then]), differing, known, detail)?;
-    Ok(compared.differences)
+    compare_pages([now, then], Some([now, then]), differing, known, detail)
 }
 
 /// Like [`compare`], for states that may be unable to run SQL. It reuses the layouts in `known`, and leaves those of `now` there.
@@ -73,7 +65,7 @@ pub(crate) fn compare_pages(
     differing: &[PageNo],
     (layouts, known): (&dyn Layouts, &mut Schema),
     detail: Detail<'_>,
-) -> Result<Compared> {
+) -> Result<Vec<ObjectDifference>> {
     // `now` serves as `old`: the walk needs a page map of its starting state, and the present is cheaper to read than the past.
     let states = States {
         old: Pager::new(now),
@@ -108,7 +100,7 @@ pub(crate) fn compare_pages(
         is_any_touched = is_any_touched || pair.is_touched(&states)?;
     }
     let mut found = compare_non_tables([&present, &past], is_wanted);
-    let (mut uncounted, mut listing) = (Vec::new(), Listing::new(detail.rows));
+    let mut listing = Listing::new(detail.rows);
     for (pair, shared) in pairs.iter().zip(&shared) {
         let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
         let mut difference = difference("table", &pair.table.name, texts);
@@ -137,7 +129,8 @@ pub(crate) fn compare_pages(
                 rows.for_each(|row| note(Change::Delete(row)))?;
             }
             _ => match count_keyless_differences(sides, sql) {
-                Err(Error::Stopped) => uncounted.push(difference.name.clone()),
+                Err(Error::Stopped) if !is_touched => continue,
+                Err(Error::Stopped) => difference.uncounted = true,
                 counts => difference.counts = counts?,
             },
         }
@@ -146,10 +139,7 @@ pub(crate) fn compare_pages(
         }
     }
     found.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
-    Ok(Compared {
-        differences: found,
-        uncounted,
-    })
+    Ok(found)
 }
 
 /// Turns a change from `now` to `then` into the change from `then` to `now`.
@@ -225,6 +215,7 @@ fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> ObjectD
         sql_before: if_changed(then),
         sql_after: if_changed(now),
         counts: RowCounts::default(),
+        uncounted: false,
         rows: Vec::new(),
     }
 }

@@ -113,15 +113,10 @@ impl Counter {
             rows: 0,
         };
         let known = (&*self.layouts, &mut self.known);
-        let compared = compare_pages([new, old], None, written, known, detail)?;
-        let changed = compared
-            .differences
-            .into_iter()
-            .filter(|it| it.counts.total() > 0);
-        let uncounted = compared.uncounted.into_iter().map(|name| (name, None));
+        let found = compare_pages([new, old], None, written, known, detail)?.into_iter();
+        let changed = found.filter(|it| it.uncounted || it.counts.total() > 0);
         Ok(changed
-            .map(|it| (it.name, Some(it.counts)))
-            .chain(uncounted)
+            .map(|it| (it.name, (!it.uncounted).then_some(it.counts)))
             .collect())
     }
 }

@@ -7,7 +7,7 @@ use tidemark_history::PastState;
 use tidemark_host::Deadline;
 use tidemark_moves::past::FoundState;
 use tidemark_protocol::difference::{CompareQuery, Comparison};
-use tidemark_protocol::node::{Difference, Moment, Preview};
+use tidemark_protocol::node::{Moment, Preview};
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, Position};
 use tidemark_watch::{CompareError, ComparedState, Detail, differences};
 
@@ -43,7 +43,7 @@ impl Leader<'_> {
         Ok(Preview {
             past: compared.from_bookmark,
             present: compared.to_bookmark,
-            differences: Vec::from_iter(compared.differences.into_iter().map(Difference::from)),
+            changes: compared.differences.into(),
         })
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
 use crate::bookmark::Bookmark;
 use crate::cluster::KnownReplica;
-use crate::difference::Comparison;
+use crate::difference::{Comparison, RestoreChanges};
 use crate::embedded::PullResult;
 use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
@@ -88,8 +88,8 @@ pub struct Preview {
     pub past: Bookmark,
     /// The current state that `past` was compared with.
     pub present: Bookmark,
-    /// The objects that differ, ordered by type and name.
-    pub differences: Vec<Difference>,
+    /// What differs between the two.
+    pub changes: RestoreChanges,
 }
 
 /// A table, index, view or trigger that a restore would change.

@@ -2,7 +2,7 @@
 
 use tidemark_client::{CompareQuery, Moment, ObjectDifference, RowDifference};
 
-use super::{Databases, OptionalDatabase, find_database};
+use super::{Databases, OptionalDatabase, find_database, row_cells};
 use crate::moment::{self, short};
 use crate::output::{blank_table, counted, render_table};
 use crate::progress::with_spinner;
@@ -80,11 +80,8 @@ fn counts_text(differences: &[ObjectDifference]) -> String {
             true => "same, but its index differs".to_owned(),
             false => it.schema.map(|it| it.to_string()).unwrap_or_default(),
         };
-        let rows =
-            [it.counts.inserted, it.counts.updated, it.counts.deleted].map(|count| match count {
-                0 => String::new(),
-                count => counted(count, "row"),
-            });
+        let counts = [it.counts.inserted, it.counts.updated, it.counts.deleted];
+        let rows = row_cells(counts, it.uncounted);
         table.add_row(
             [&it.kind, &it.name, &definition]
                 .map(|it| escape(it))

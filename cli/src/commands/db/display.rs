@@ -2,7 +2,7 @@
 
 use indicatif::HumanBytes;
 use tidemark_client::{
-    Bookmark, DatabaseAccess, DatabaseInfo, Difference, ReplicationMode, SchemaChange,
+    Bookmark, DatabaseAccess, DatabaseInfo, ReplicationMode, RestoreChanges, SchemaChange,
 };
 
 use crate::commands::sizes;
@@ -107,9 +107,18 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
     Vec::from_iter(lines).join("\n")
 }
 
+/// Formats the numbers of a table's rows that differ.
+pub(crate) fn row_cells(counts: [u64; 3], is_uncounted: bool) -> [String; 3] {
+    counts.map(|count| match count {
+        _ if is_uncounted => "unknown".to_owned(),
+        0 => String::new(),
+        count => counted(count, "row"),
+    })
+}
+
 /// Formats the changes that a restore would make.
-pub(crate) fn preview_text(differences: &[Difference]) -> String {
-    if differences.is_empty() {
+pub(crate) fn preview_text(changes: &RestoreChanges) -> String {
+    if changes.differences.is_empty() {
         return "a restore would change nothing".to_owned();
     }
     let mut table = blank_table();
@@ -121,7 +130,7 @@ pub(crate) fn preview_text(differences: &[Difference]) -> String {
         "brings back",
         "changes",
     ]);
-    for difference in differences {
+    for difference in &changes.differences {
         let definition = match difference.schema {
             SchemaChange::Same => "",
             SchemaChange::Changed => "as it was",
@@ -133,10 +142,7 @@ pub(crate) fn preview_text(differences: &[Difference]) -> String {
             difference.rows_only_then,
             difference.rows_changed,
         ];
-        let rows = rows.map(|count| match count {
-            0 => String::new(),
-            count => counted(count, "row"),
-        });
+        let rows = row_cells(rows, changes.uncounted.contains(&difference.name));
         let names = [&difference.kind, &difference.name, definition].map(escape);
         table.add_row(names.into_iter().chain(rows));
     }

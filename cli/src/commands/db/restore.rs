@@ -39,13 +39,16 @@ impl Databases {
         let (past, state) = (Past::Bookmark(bookmark), short(bookmark));
         let mut document = json!({ "database": name, "to": bookmark });
         if !args.no_preview {
-            let compared = with_spinner("comparing", client.preview_restore(uuid, past)).await;
-            let differences = compared.context("preview the restore")?;
-            document["differences"] = json!(differences);
-            if args.dry_run {
-                return self.print(&document, preview_text(&differences));
+            let compared = with_spinner("comparing", client.restore_changes(uuid, past)).await;
+            let changes = compared.context("preview the restore")?;
+            document["differences"] = json!(changes.differences);
+            if !changes.uncounted.is_empty() {
+                document["uncounted"] = json!(changes.uncounted);
             }
-            note!("{}", preview_text(&differences));
+            if args.dry_run {
+                return self.print(&document, preview_text(&changes));
+            }
+            note!("{}", preview_text(&changes));
         }
         if !args.yes {
             self.confirm(&format!("Restore {name} to {state}")).await?;

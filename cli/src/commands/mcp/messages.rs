@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use super::MESSAGE_BYTES_MAX;
-use super::tools::{INSTRUCTIONS, Tools};
+use super::tools::{DESCRIPTIONS, INSTRUCTIONS, Tools};
 
 /// The versions that the server speaks, newest first.
 const VERSIONS: [&str; 5] = [
@@ -84,7 +84,7 @@ async fn answer(method: &str, params: &Value, tools: &Tools) -> Result<Value, Va
             "instructions": INSTRUCTIONS,
         }),
         "ping" => json!({}),
-        "tools/list" => json!({ "tools": Tools::descriptions() }),
+        "tools/list" => json!({ "tools": *DESCRIPTIONS }),
         "tools/call" => {
             let name = params["name"].as_str().unwrap_or_default();
             let called = tools.call(name, params["arguments"].clone()).await;

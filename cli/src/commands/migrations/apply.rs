@@ -23,7 +23,6 @@ use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
 
-const CHECK_DROPS: &str = "PRAGMA check_drops;";
 /// Lets an administrator's migration pass the size limit. It does nothing for other tokens, and at nodes before 0.4.0.
 const IGNORE_SIZE_LIMIT: &str = "PRAGMA ignore_size_limit;";
 
@@ -186,7 +185,7 @@ pub(super) async fn pending(
         }
         let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);
         has_checks |= is_checked;
-        let check = if is_checked { CHECK_DROPS } else { "" };
+        let check = if is_checked { script::CHECK_DROPS } else { "" };
         // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration) + &ledger.assert_recorded_sql(kept);

@@ -12,6 +12,7 @@ use tidemark_protocol::node::{Difference, SchemaChange};
 use super::apply::{Applied, Migration};
 use super::ledger::Ledger;
 use super::{DatabaseArgs, checksums};
+use crate::commands::db::row_cells;
 use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -29,6 +30,9 @@ pub(super) struct Change {
     rows_added: u64,
     rows_deleted: u64,
     rows_changed: u64,
+    /// This is a virtual table whose rows SQLite cannot list.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    uncounted: bool,
 }
 
 /// The user has pressed Ctrl-C.
@@ -129,22 +133,24 @@ async fn apply_and_diff(
             "another client has just applied other migrations: try again"
         );
     }
-    let preview = slow_client.preview_restore(uuid, Past::Bookmark(before));
-    let differences = progress::with_spinner("comparing", preview).await;
-    let mut differences = differences.context("the migrations ran, but the comparison failed")?;
+    let preview = slow_client.restore_changes(uuid, Past::Bookmark(before));
+    let found = progress::with_spinner("comparing", preview).await;
+    let mut found = found.context("the migrations ran, but the comparison failed")?;
     let own_tables = [branch.table.clone(), checksums::table(&branch.table)];
-    differences.retain(|it| {
+    found.differences.retain(|it| {
         !own_tables
             .iter()
             .any(|own| own.eq_ignore_ascii_case(&it.name))
             && !it.name.starts_with("sqlite_")
     });
-    Ok(differences.into_iter().map(Change::from).collect())
+    let change = |it| Change::new(it, &found.uncounted);
+    Ok(found.differences.into_iter().map(change).collect())
 }
 
-impl From<Difference> for Change {
-    fn from(difference: Difference) -> Self {
+impl Change {
+    fn new(difference: Difference, uncounted: &[String]) -> Self {
         Self {
+            uncounted: uncounted.contains(&difference.name),
             kind: difference.kind,
             name: difference.name,
             schema: match difference.schema {
@@ -170,11 +176,7 @@ pub(super) fn show(changes: Vec<Change>) -> String {
         let schema = change.schema.unwrap_or_default();
         let names = [&*change.kind, &change.name, schema].map(terminal::escape);
         let rows = [change.rows_added, change.rows_deleted, change.rows_changed];
-        let rows = rows.map(|count| match count {
-            0 => String::new(),
-            count => output::counted(count, "row"),
-        });
-        table.add_row(names.into_iter().chain(rows));
+        table.add_row(names.into_iter().chain(row_cells(rows, change.uncounted)));
     }
     output::render_table(table)
 }

@@ -55,11 +55,11 @@ impl Interpreter {
     pub(super) async fn preview(&mut self, to: Past, out: &mut Out<'_>) -> anyhow::Result<()> {
         let compared = self
             .client
-            .preview_restore(self.current_db()?.database.name(), to);
+            .restore_changes(self.current_db()?.database.name(), to);
         let work = async { Ok(with_spinner("comparing", compared).await?) };
-        let differences = self.unless_interrupted(work, "stopped waiting").await?;
+        let changes = self.unless_interrupted(work, "stopped waiting").await?;
         self.current_db_mut()?.previewed = Some(to);
-        Ok(writeln!(out, "{}", preview_text(&differences))?)
+        Ok(writeln!(out, "{}", preview_text(&changes))?)
     }
 
     /// Previews a restore and prompts for confirmation. In a script, restores at once.

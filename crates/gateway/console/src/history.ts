@@ -23,6 +23,12 @@ interface Difference {
   rows_changed: number;
 }
 
+interface Preview {
+  differences: Difference[];
+  /** These virtual tables have rows that SQLite cannot list. */
+  uncounted?: string[];
+}
+
 const moment = $<HTMLInputElement>("moment");
 const picker = $<HTMLInputElement>("moment-picker");
 const branchName = $<HTMLInputElement>("branch-name");
@@ -83,9 +89,9 @@ async function compare(name: string, at: string): Promise<void> {
     $("differences").replaceChildren(note("Comparing…"));
     $("comparison").hidden = $("branch").hidden = false;
     $("comparison").scrollIntoView({ block: "nearest" });
-    const found: Difference[] = (await get("preview", { bookmark })).differences;
+    const { differences: found, uncounted = [] }: Preview = await get("preview", { bookmark });
     found.sort((a, b) => Number(b.type === "table") - Number(a.type === "table"));
-    const items = found.map((difference) => item(name, bookmark, difference));
+    const items = found.map((difference) => item(name, bookmark, difference, uncounted));
     $("differences").replaceChildren(...(items.length > 0 ? items : [note("Nothing has changed.")]));
   } catch (error) {
     if (stop.aborted) return;
@@ -94,7 +100,12 @@ async function compare(name: string, at: string): Promise<void> {
   }
 }
 
-function item(database: string, at: string, { type, name, schema, ...rows }: Difference): HTMLElement {
+function item(
+  database: string,
+  at: string,
+  { type, name, schema, ...rows }: Difference,
+  uncounted: string[],
+): HTMLElement {
   const definition = {
     same: null,
     changed: el("span.tag", {}, `${type} altered`),
@@ -112,6 +123,7 @@ function item(database: string, at: string, { type, name, schema, ...rows }: Dif
     tag("span.tag.good", rows.rows_only_now, "added"),
     tag("span.tag.bad", rows.rows_only_then, "deleted"),
     tag("span.tag", rows.rows_changed, "changed"),
+    uncounted.includes(name) ? el("span.tag", {}, "rows could not be counted") : null,
     type === "table" && schema !== "only_now" ? el("a", { href: past }, "Rows as they were") : null,
   );
 }

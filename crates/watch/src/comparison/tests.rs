@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tidemark_protocol::difference::RestoreChanges;
 use tidemark_protocol::node::{Difference, SchemaChange};
 
 use super::{CompareError, ComparedState, Detail, differences};
@@ -14,6 +15,16 @@ fn compare(
     past: &TestNode,
     is_wanted: bool,
 ) -> Result<Vec<Difference>, CompareError> {
+    let changes = restore_changes(now, past, is_wanted)?;
+    assert_eq!(changes.uncounted, [""; 0]);
+    Ok(changes.differences)
+}
+
+fn restore_changes(
+    now: &TestNode,
+    past: &TestNode,
+    is_wanted: bool,
+) -> Result<RestoreChanges, CompareError> {
     let hashes = past.database().view().unwrap().known_hashes();
     let deadline = Instant::now() + Duration::from_secs(60);
     let (from, to) = (&past.database(), &now.database());
@@ -21,7 +32,7 @@ fn compare(
         .map(|(database, hashes)| ComparedState { database, hashes });
     let (positions, found) = differences(states, Detail::default(), deadline, &|| is_wanted)?;
     assert_eq!(positions, [past.position(), now.position()]);
-    Ok(found.into_iter().map(Difference::from).collect())
+    Ok(found.into())
 }
 
 /// Returns the current and the past database. Both have run `both`, and the current one also `since`.
@@ -127,7 +138,10 @@ fn rows_that_pages_do_not_show_are_counted_too() {
 #[test]
 fn a_search_index_without_content_differs_although_its_rows_do_not() {
     // SQLite cannot even list the rows of the second.
-    for options in ["content=''", "content='', columnsize=0"] {
+    for (options, uncounted) in [
+        ("content=''", &[][..]),
+        ("content='', columnsize=0", &["search"]),
+    ] {
         let (now, past) = states(
             &format!(
                 "CREATE VIRTUAL TABLE search USING fts5(text, {options}); INSERT INTO search(rowid, text) VALUES (1, 'ebb')"
@@ -135,6 +149,22 @@ fn a_search_index_without_content_differs_although_its_rows_do_not() {
             "INSERT INTO search(search, rowid, text) VALUES ('delete', 1, 'ebb'); INSERT INTO search(rowid, text) VALUES (1, 'flood')",
         );
         let expected = difference("table", "search", SchemaChange::Same, [0; 3]);
-        assert_eq!(compare(&now, &past, true).unwrap(), [expected]);
+        let found = restore_changes(&now, &past, true).unwrap();
+        assert_eq!(found.differences, [expected]);
+        assert_eq!(found.uncounted, uncounted);
     }
+}
+
+#[test]
+fn a_search_index_whose_content_is_gone_has_unknown_counts_if_it_differs() {
+    let both = "CREATE TABLE docs(text); INSERT INTO docs VALUES ('ebb');
+        CREATE VIRTUAL TABLE search USING fts5(text, content=docs); INSERT INTO search(search) VALUES ('rebuild');
+        CREATE VIRTUAL TABLE words USING fts5vocab(missing, row); DROP TABLE docs";
+    let (now, past) = states(both, "CREATE VIRTUAL TABLE other USING fts5(text)");
+    assert_eq!(compare(&now, &past, true).unwrap().len(), 1);
+    let (now, past) = states(both, "DROP TABLE search");
+    assert_eq!(
+        restore_changes(&now, &past, true).unwrap().uncounted,
+        ["search"]
+    );
 }

@@ -88,7 +88,7 @@ impl Tools {
         let info = self.find_writable(database).await?;
         let sql = script::prepare(sql)?;
         let check = if script::drops_table(&sql) {
-            "PRAGMA check_drops;"
+            script::CHECK_DROPS
         } else {
             ""
         };
