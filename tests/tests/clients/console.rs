@@ -14,6 +14,7 @@
 //! pngquant --force --ext .png 200 ../../../docs/images/console-*.png
 //! ```
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -77,7 +78,7 @@ impl Script {
     }
 
     /// Starts a script that takes more arguments.
-    pub(crate) async fn start_with(name: &str, url: &str, more: &[&Path]) -> Option<Self> {
+    pub(crate) async fn start_with(name: &str, url: &str, more: &[&OsStr]) -> Option<Self> {
         let browser = browser()?;
         let home = NpmProject::open(SOURCES, &PARTS).await?;
         let mut command = Command::new("node");
@@ -188,14 +189,29 @@ async fn console_of_a_replica_runs_queries_and_shows_how_a_region_falls_behind()
 }
 
 /// The console must show a table's true content, and an accidental click must lose no data.
+async fn browse_explain_save_and_drop_tables(screen: &str) {
+    let places = [Place::at("WEUR", Duration::from_millis(20))];
+    let cluster = Cluster::start(node_program(), &places).await;
+    let url = cluster.replicas[0].url();
+    if let Some(script) = Script::start_with("desk", &url, &[screen.as_ref()]).await {
+        script.ends().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn tables_are_browsed_explained_saved_and_dropped_by_name() {
-    let cluster = Cluster::start(
-        node_program(),
-        &[Place::at("WEUR", Duration::from_millis(20))],
-    )
-    .await;
-    if let Some(script) = Script::start("desk", &cluster.replicas[0].url()).await {
+async fn tables_are_browsed_explained_saved_and_dropped_at_a_desk() {
+    browse_explain_save_and_drop_tables("desk").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_are_browsed_explained_saved_and_dropped_on_a_phone() {
+    browse_explain_save_and_drop_tables("phone").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_run_before_the_editor_has_loaded() {
+    let cluster = Cluster::start(node_program(), &[]).await;
+    if let Some(script) = Script::start("late", &cluster.primary.url()).await {
         script.ends().await;
     }
 }

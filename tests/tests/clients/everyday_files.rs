@@ -122,7 +122,7 @@ async fn ten_files_come_out_equal_by_program_shell_and_console() {
         works(node, folder, &["shell", "-d", stem, create, import, export]).await;
     }
     let mut ways = vec!["program", "shell"];
-    if let Some(script) = Script::start_with("files", &node.url(), &[folder]).await {
+    if let Some(script) = Script::start_with("files", &node.url(), &[folder.as_ref()]).await {
         script.ends().await;
         ways.push("console");
     }

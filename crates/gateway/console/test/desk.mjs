@@ -1,9 +1,10 @@
-// node test/desk.mjs URL PROGRAM: what a person does with the tables of a database, at any node, without a mouse.
+// node test/desk.mjs URL PROGRAM desk|phone: what a person does with the tables of a database, at any node, without a mouse.
 
 import { check, press, runSql, text, visit } from "./browser.mjs";
 import { addFilter, createDatabase, openPage, openTable, reads, rowIs, saved, shows } from "./steps.mjs";
 
-const [url, program] = process.argv.slice(2);
+const [url, program, screen] = process.argv.slice(2);
+const SCREENS = { desk: {}, phone: { width: 390, scheme: "dark" } };
 
 async function walk(page) {
   const { width } = page.viewportSize();
@@ -149,29 +150,4 @@ async function walk(page) {
   await text(page, "#all-rows", (names) => !names.includes("quay"));
 }
 
-await visit(url, { program }, walk);
-await visit(url, { program, width: 390, scheme: "dark" }, walk);
-
-// On a slow line CodeMirror comes late. Until then the plain field does its work, and what was typed goes over.
-let arrive;
-const arrival = new Promise((done) => (arrive = done));
-const late = (page) =>
-  page.route("**/console/codemirror.js", async (route) => {
-    await arrival;
-    await route.continue();
-  });
-await visit(url, { program, prepare: late }, async (page) => {
-  await createDatabase(page, "pier");
-  await openPage(page, "query");
-  await page.locator("#sql").fill("SELECT 6 * 7 AS n");
-  await page.keyboard.press("ControlOrMeta+Enter");
-  await text(page, "#results tbody", (rows) => rows === "42");
-  await press(page.locator("#recent-button"));
-  await press(page.locator("#recent li button").first());
-  for (let moves = 0; moves < "7 AS n".length; moves += 1) await page.keyboard.press("ArrowLeft");
-  arrive();
-  await text(page, "#editor .cm-content", (sql) => sql === "SELECT 6 * 7 AS n");
-  await page.keyboard.type("1");
-  await page.keyboard.press("ControlOrMeta+Enter");
-  await text(page, "#results tbody", (rows) => rows === "102");
-});
+await visit(url, { program, ...SCREENS[screen] }, walk);
