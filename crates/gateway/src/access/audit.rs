@@ -184,6 +184,19 @@ impl Audit {
             }
             if let Ok(OperationResult::Erasure(erasure)) = &done {
                 event.object.name.clone_from(&erasure.database.name);
+                let (audit, who) = (event.audit.clone(), event.who.clone());
+                // Write this entry first, because the entries of many branches may fill the trail's queue.
+                drop(event);
+                let others = erasure.erased.iter();
+                for other in others.filter(|it| it.uuid != erasure.database.uuid) {
+                    drop(AuditEvent {
+                        audit: audit.clone(),
+                        action,
+                        who: who.clone(),
+                        object: Object::database(Some(other.name.clone()), other.uuid),
+                        outcome: "done",
+                    });
+                }
             }
             done
         }
