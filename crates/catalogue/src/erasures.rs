@@ -20,6 +20,8 @@ CREATE TABLE IF NOT EXISTS erasures(
   record TEXT NOT NULL
 ) STRICT";
 const INDEX: &str = "CREATE INDEX IF NOT EXISTS erasures_by_uuid ON erasures(uuid)";
+/// Selects the local ids and UUIDs of all erased databases. The table exists only after the first erasure.
+pub const ERASED_DATABASES: &str = "SELECT id, uuid FROM erasures";
 
 /// A cell's record of one local id of a database, as needed for erasure.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

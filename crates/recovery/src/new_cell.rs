@@ -35,6 +35,9 @@ const BLOCK_BYTES: usize = 8 << 20;
 const PREDATES_CELLS_WARNING: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
      which must not run beside them";
 
+const ERASED_WARNING: &str = "it was erased after this state. With --accept-loss the new cell has it again, with all that the sources \
+     still have of it: run `tidemark db erase` again there";
+
 /// How to treat writes that a source has and that an earlier recovery discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbandonedWrites {
@@ -255,6 +258,9 @@ fn find_all(
         if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
             losses.push(PREDATES_CELLS_WARNING.to_owned());
         }
+        if remains.is_erased(LocalId::first(moves.uuid_of(database)), &listing) {
+            losses = vec![ERASED_WARNING.to_owned()];
+        }
         losses.retain(|_| is_needed);
         for loss in &losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
@@ -267,7 +273,7 @@ fn find_all(
     let mut lost = remains.lost_histories(&listing, &catalogue)?;
     let mut gone = BTreeSet::new();
     for database in databases(remains)? {
-        if catalogue.get(database).is_some() {
+        if catalogue.get(database).is_some() || remains.is_erased(database, &listing) {
             continue;
         }
         match remains.check_unlisted(database, &listing, &catalogue)? {
@@ -384,7 +390,8 @@ fn no_catalogue_error(
     }
     let why = remains.certain_loss(found);
     let why = why.unwrap_or_else(|| "nothing was written to it by then".to_owned());
-    let all = Vec::from_iter(databases(remains)?);
+    let mut all = Vec::from_iter(databases(remains)?);
+    all.retain(|database| !remains.is_erased(*database, found));
     if all.is_empty() {
         bail!("there is no catalogue, and no database: {why}");
     }

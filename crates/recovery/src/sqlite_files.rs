@@ -1,7 +1,8 @@
 //! Recovers single databases as ordinary SQLite files, at their newest state or at a past one.
 //!
 //! The sources are only read, so their node may still be running. A name refers to the database that had it at the requested time. If
-//! a database has moved between cells, only the states from its time in the sources' cell are available.
+//! a database has moved between cells, only the states from its time in the sources' cell are available. An erased database is
+//! refused, even if a source still has its data.
 
 use anyhow::{Context as _, ensure};
 use tidemark_catalogue::Catalogue;
@@ -59,8 +60,13 @@ fn write_each(
             ),
         };
         let draft = remains.workspace.new_path();
-        let state =
-            |uuid, goal| remains.state(moves.local(uuid, goal)?, catalogue, goal, Some(&draft));
+        let state = |uuid: DatabaseId, goal: Goal| {
+            ensure!(
+                !remains.is_erased(LocalId::first(uuid), &names),
+                "database {uuid} was erased, so nothing can bring it back"
+            );
+            remains.state(moves.local(uuid, goal)?, catalogue, goal, Some(&draft))
+        };
         let found = match at {
             Some(Moment::Bookmark(bookmark)) => {
                 let uuid = bookmark_uuid(bookmark, uuid, catalogue, &moves)?;

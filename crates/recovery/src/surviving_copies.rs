@@ -35,6 +35,8 @@ pub(crate) struct SourceSet<'s> {
     pub(super) last_epoch: Option<Epoch>,
     /// Whether any source shows that the cluster has several cells.
     pub(super) has_cells: bool,
+    /// The local ids and UUIDs that the newest catalogue of any source records as erased, even of a source that is left out.
+    erased: HashSet<LocalId>,
     pub(crate) workspace: &'s Workspace,
 }
 
@@ -53,6 +55,8 @@ pub(crate) struct SearchResult<'s> {
     pub(super) changed: HashSet<LocalId>,
     /// Only set for the catalogue: its records of deleted databases, and of the copies that moves left behind.
     pub(super) deletions: Vec<Deletion>,
+    /// Only set for the catalogue: the local ids and UUIDs that it records as erased.
+    erased: HashSet<LocalId>,
 }
 
 impl<'s> SourceSet<'s> {
@@ -62,6 +66,7 @@ impl<'s> SourceSet<'s> {
         options: &Options,
         workspace: &'s Workspace,
     ) -> anyhow::Result<Self> {
+        let mut erased: HashSet<LocalId> = HashSet::new();
         for source in &mut *sources {
             for damage in source.log.iter().flat_map(|log| log.damage()) {
                 workspace.note(damage);
@@ -69,6 +74,7 @@ impl<'s> SourceSet<'s> {
             let (epoch, catalogue, at, links) = {
                 let alone = SourceSet::of(vec![&*source], workspace)?;
                 let (found, catalogue) = alone.catalogue(Goal::Newest)?;
+                erased.extend(&found.erased);
                 let epoch = found.evidence.newest().map(|newest| newest.age.0);
                 let at = catalogue.as_ref().map(|_| found.proved.position);
                 (epoch, catalogue, at, forks::links(&alone.logs))
@@ -128,6 +134,7 @@ impl<'s> SourceSet<'s> {
         Ok(Self {
             last_epoch,
             has_cells,
+            erased,
             ..Self::of(chosen, workspace)?
         })
     }
@@ -159,6 +166,7 @@ impl<'s> SourceSet<'s> {
             epoch,
             last_epoch: epoch,
             has_cells: false,
+            erased: HashSet::new(),
             sources,
             logs,
             workspace,
@@ -168,6 +176,11 @@ impl<'s> SourceSet<'s> {
     /// Whether a source is from an earlier epoch, that is, from a cell that a recovery has replaced.
     pub(super) fn is_earlier(&self, source: &Source) -> bool {
         source.epoch.is_some() && source.epoch < self.epoch
+    }
+
+    /// Whether a source records the database as erased, or `listing` does, which is the catalogue's search result.
+    pub(super) fn is_erased(&self, database: LocalId, listing: &SearchResult<'_>) -> bool {
+        self.erased.contains(&database) || listing.erased.contains(&database)
     }
 
     /// Rebuilds the catalogue and reads it. The catalogue is `None` if no state of it could be verified.
@@ -265,6 +278,7 @@ impl<'s> SourceSet<'s> {
                         evidence,
                         changed: HashSet::new(),
                         deletions: Vec::new(),
+                        erased: HashSet::new(),
                     });
                 }
             }
@@ -347,6 +361,7 @@ fn read_catalogue(directory: &DiskPath, found: &mut SearchResult<'_>) -> anyhow:
         CatalogueReading::Whole(catalogue) => {
             found.changed =
                 uncatalogued::read_recent_changes(&opened.database, &catalogue, &control)?;
+            found.erased = uncatalogued::read_erased(&opened.database, &catalogue, &control)?;
             let deletions = DeletionReader::read(None, |statement, sink| {
                 opened.database.read(&[statement], &control, sink).map(drop)
             });

@@ -13,7 +13,7 @@
 
 use std::collections::HashSet;
 
-use tidemark_catalogue::{Catalogue, changes};
+use tidemark_catalogue::{Catalogue, changes, erasures};
 use tidemark_engine::{Control, Database, genesis_position};
 use tidemark_history::is_history_marked_deleted;
 use tidemark_protocol::render::ResultSink;
@@ -123,6 +123,20 @@ pub(super) fn read_recent_changes(
     let mut uuids = Uuids::default();
     if catalogue.changes().is_some() {
         let statement = without_params(changes::CHANGED_DATABASES);
+        file.read(&[statement], control, &mut uuids)?;
+    }
+    Ok(uuids.0)
+}
+
+/// Reads the local ids and UUIDs of the databases that the catalogue records as erased.
+pub(super) fn read_erased(
+    file: &Database,
+    catalogue: &Catalogue,
+    control: &Control,
+) -> anyhow::Result<HashSet<LocalId>> {
+    let mut uuids = Uuids::default();
+    if catalogue.erasures() > 0 {
+        let statement = without_params(erasures::ERASED_DATABASES);
         file.read(&[statement], control, &mut uuids)?;
     }
     Ok(uuids.0)

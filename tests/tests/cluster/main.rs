@@ -7,6 +7,7 @@ mod bad_input;
 mod contracts;
 mod data_set;
 mod dev;
+mod erasure;
 mod examples;
 mod file_handles;
 mod first_steps;
