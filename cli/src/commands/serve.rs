@@ -28,6 +28,7 @@ pub(crate) async fn run(role: Role, Args { config, settings }: Args) -> anyhow::
     let (filter, format) = (config.log.as_deref(), config.log_format);
     let _logging = logging::start(filter, format, LOG_DEFAULT, telemetry.as_ref())?;
     let stop = tidemark_server::stop_token()?;
+    tidemark_server::survive_hangups()?;
     let served = tidemark_server::run_in(directory, config, listener, stop).await;
     if let Some(telemetry) = telemetry {
         telemetry.close().await;

@@ -29,5 +29,5 @@ pub use node_keys::read_key_file;
 pub use run::{bind, run, run_in};
 pub use secrets::Secrets;
 pub use server::{Server, Setup};
-pub use signal::stop_token;
+pub use signal::{stop_token, survive_hangups};
 pub use telemetry::Telemetry;

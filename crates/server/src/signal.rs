@@ -1,4 +1,4 @@
-//! Signals that ask the process to stop.
+//! Signals that ask the process to stop or to reload.
 
 use std::io;
 use std::time::Duration;
@@ -36,4 +36,20 @@ pub fn stop_token() -> io::Result<CancellationToken> {
         }
     });
     Ok(stop)
+}
+
+/// Keeps the process running on SIGHUP, which operators send to reload a daemon, and logs what a node rereads.
+///
+/// The process then outlives its terminal, so only a node that runs as a process of its own calls this.
+pub fn survive_hangups() -> io::Result<()> {
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            tracing::info!(
+                "SIGHUP has no effect: the node rereads its files of secrets, tokens, token keys, apps and TLS certificates by \
+                 itself. Any other change, also of the configuration file, needs a restart"
+            );
+        }
+    });
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use tidemark_tests::{Api, Cell, Layout, free_ports, signal, wait};
+use tidemark_tests::{Api, Cell, Layout, Node, free_ports, signal, wait};
 
 use crate::node_program;
 
@@ -61,6 +61,23 @@ async fn a_node_at_work_logs_no_line_for_each_write_and_stops_without_a_complain
     for complaint in [" WARN ", " ERROR "] {
         assert!(!log.contains(complaint), "{log}");
     }
+}
+
+/// Hooks that renew certificates or rotate logs send SIGHUP, and must not end the node.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_logs_sighup_and_keeps_running() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let words = vec!["primary".to_owned()];
+    let mut node = Node::new("primary", node_program().as_ref(), directory.path(), words);
+    node.start();
+    node.ready().await;
+    signal(node.pid(), "HUP");
+    wait::soon("the node logs the signal", async || {
+        node.log().contains("SIGHUP has no effect").then_some(())
+    })
+    .await;
+    node.api().create("app").await;
+    node.stop().await;
 }
 
 /// During a shutdown, the remaining voters and the replica lose their peers. They must not log that as an error.
