@@ -32,7 +32,7 @@ pub(crate) fn confine_rehearsal(config: PrimaryConfig) -> Result<PrimaryConfig, 
         return Ok(config);
     }
     tracing::warn!(
-        "{REHEARSAL}. The settings advertise, archive, home, join and voter have no effect here"
+        "{REHEARSAL}. The settings advertise, backup, history-dir, home, join and voter have no effect here"
     );
     Ok(PrimaryConfig {
         is_rehearsal: true,

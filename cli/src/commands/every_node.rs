@@ -169,6 +169,11 @@ impl EveryNode {
             .await
             .map_err(|error| explain(&client, error))?;
         let other = answered_by(&answer);
+        // A replica that restarts on an empty disk keeps its URL under a new id, and its old id leaves the map.
+        ensure!(
+            other == node.id || self.is_on_map(&node.id),
+            "its URL {url} now leads to node {other}, which may have replaced it"
+        );
         ensure!(
             other == node.id,
             "its URL {url} leads to node {other}: give each node an --advertise of its own"
@@ -192,7 +197,9 @@ fn describe_unlisted(
         }
     };
     let name = |it: &KnownReplica| it.url.clone().unwrap_or_else(|| it.node.to_string());
-    let listed = Vec::from_iter(known.iter().filter(|it| it.unlisted.is_none()).map(name));
+    let mut listed = Vec::from_iter(known.iter().filter(|it| it.unlisted.is_none()).map(name));
+    listed.sort_unstable();
+    listed.dedup();
     let listed = if listed.is_empty() {
         "none".to_owned()
     } else {

@@ -22,7 +22,8 @@ pub enum MembershipError {
     /// The cell has this node id on record with a different data directory.
     #[error(
         "voter {node} of this cell had another disk (incarnation {known}, this one is {ours}): what it \
-         promised is lost; remove it and join under a new id"
+         promised is lost. Replace the voter: start a node on an empty directory with `--join URL --replace {node}`, where URL \
+         is that of another voter"
     )]
     OtherDisk {
         node: NodeId,

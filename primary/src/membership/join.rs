@@ -61,7 +61,7 @@ impl Membership {
                 }
                 Err(error) => {
                     if ask.is_multiple_of(LOG_EVERY_TRIES) {
-                        tracing::info!(%error, "the cell does not take this node in yet");
+                        tracing::info!(%error, "the cell does not take this node in yet; if the voter in --join is down, name another");
                     }
                     let leader = match error {
                         PeerError::Refused { leader, .. } => leader,

@@ -135,7 +135,7 @@ impl Primary {
         let address = store.address();
         if !is_cleaned {
             let why = archive.backup_erasure_blocker().await.map_err(failed)?;
-            let why = why.unwrap_or("it has yet to upload again what other databases share with it, which it does within an hour");
+            let why = why.unwrap_or("it has yet to check that backup, or to upload again what other databases share with it. That takes an hour at most");
             places.push(format!(
                 "Its backup in {address} may have the history, because {why}."
             ));

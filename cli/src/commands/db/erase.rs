@@ -112,7 +112,7 @@ impl Databases {
         let again = self.nodes.command_line(&["db", "erase", &uuid, "--status"]);
         ensure!(
             left.is_empty(),
-            "{name} cannot come back, but some of it is left. Connect every node above. If a replica cannot connect any more, or the cell that it followed is removed, stop it, erase its disk, and add --forget with its id. To look again: {again}"
+            "{name} is gone for clients, but some of it is left in the places above. If a node is not connected, connect it. If a replica cannot connect any more, or the cell that it followed is removed, stop it, erase its disk, and add --forget with its id. To look again: {again}"
         );
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use tidemark_protocol::with_causes;
+
 use super::REQUEST_TIMEOUT;
 use super::refusal::{Reason, Refusal};
 
@@ -30,13 +32,13 @@ pub enum BackupError {
         because: Box<Refusal>,
     },
     /// The store failed, or was not reached.
-    #[error("cannot {doing} '{name}' in the store: {because}")]
+    #[error("cannot {doing} '{name}' in the store: {causes}", causes = with_causes(because))]
     Store {
         /// The action that failed.
         doing: &'static str,
         /// The name of the object.
         name: String,
-        /// The client's error, whose text includes its causes.
+        /// The client's error. Its own text lacks the innermost causes, such as a refused connection.
         because: object_store::Error,
     },
     /// The store did not answer in time.

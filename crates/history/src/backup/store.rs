@@ -33,7 +33,7 @@ const KEYS: &str = "keys";
 
 /// A bucket or folder that holds backups.
 #[derive(Clone, Debug, derive_more::Display)]
-#[display("{client}/{prefix}")]
+#[display("{url}")]
 pub struct BackupStore {
     pub(super) client: Arc<dyn ObjectStore>,
     /// The prefix of all object names.
@@ -45,6 +45,8 @@ pub struct BackupStore {
     pub(super) keys: Option<EncryptionKeys>,
     /// These jurisdictions have stores of their own.
     pub(super) jurisdictions: BTreeMap<String, BackupStore>,
+    /// The URL of `prefix`, for messages.
+    pub(super) url: String,
     /// The URL of the store with its endpoint, for messages.
     pub(super) address: String,
     pub(super) uploads: Arc<UploadQuirks>,
@@ -136,6 +138,7 @@ impl BackupStore {
             let mut store = Self::of(Arc::new(client.with_fsync(true)), Path::default());
             let name = std::path::Path::new(folder).file_name();
             store.name = name.unwrap_or_default().to_string_lossy().into_owned();
+            store.url = url.trim_end_matches('/').to_owned();
             store.address = format!("'{url}'");
             return Ok(store);
         }
@@ -152,6 +155,7 @@ impl BackupStore {
         let bucket = bucket.map_err(|reason| refuse(&reason))?;
         let endpoint = bucket.endpoint.as_deref().unwrap_or("AWS");
         Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
             address: format!("'{url}' at {endpoint}"),
             uploads: Arc::new(UploadQuirks {
                 checksummed: Some(bucket.checksummed),
@@ -164,6 +168,7 @@ impl BackupStore {
     /// Wraps a prefix of any object store.
     pub fn of(client: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self {
+            url: format!("{client}/{prefix}"),
             address: format!("'{client}/{prefix}'"),
             uploads: Arc::default(),
             first_batch: String::new(),
@@ -188,6 +193,7 @@ impl BackupStore {
             name: name.to_owned(),
             keys: self.keys.clone(),
             jurisdictions: jurisdictions.map(within).collect(),
+            url: format!("{}/{name}", self.url),
             address: self.address.clone(),
             uploads: Arc::clone(&self.uploads),
             first_batch: self.first_batch.clone(),

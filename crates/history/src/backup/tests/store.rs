@@ -64,6 +64,36 @@ fn invalid_url_is_refused_and_named() {
     assert!(!BackupStore::is_url(Folder::new("/mnt/archive")));
 }
 
+#[test]
+fn backup_is_named_by_its_url() {
+    let folder = TempDir::new().unwrap();
+    let url = format!("file://{}/", folder.path().display());
+    let store = BackupStore::open(Folder::new(&url), [], None, None).unwrap();
+    assert_eq!(store.within("one").to_string(), format!("{url}one"));
+}
+
+#[test]
+fn failure_of_the_store_names_its_innermost_cause() {
+    let hides_its_cause = BackupError::Io {
+        doing: "reach",
+        path: "store".into(),
+        source: std::io::ErrorKind::ConnectionRefused.into(),
+    };
+    let failure = BackupError::Store {
+        doing: "list",
+        name: String::new(),
+        because: object_store::Error::Generic {
+            store: "S3",
+            source: Box::new(hides_its_cause),
+        },
+    };
+    let text = failure.to_string();
+    assert!(
+        text.ends_with("error: cannot reach store: connection refused"),
+        "{text}"
+    );
+}
+
 /// A restore can take hours, and must not fail because one object is slow to arrive.
 #[tokio::test(start_paused = true)]
 async fn objects_come_from_a_shaky_store_and_over_a_slow_link() {
