@@ -9,7 +9,7 @@
 //! 4. After the last statement, any unresolved loss or remaining duplicate is an error.
 
 mod contents;
-mod referring_rows;
+mod references;
 mod step;
 
 use std::collections::BTreeSet;
@@ -178,11 +178,19 @@ impl DropEffects {
         self.losses.retain(|it| it.table != table || it.was_read);
     }
 
-    fn note_loss(&mut self, table: &str, dropped: &str, before: TableDigest, now: &TableDigest) {
+    fn note_loss(
+        &mut self,
+        table: &str,
+        dropped: &str,
+        mut before: TableDigest,
+        now: &TableDigest,
+    ) {
         let has_lost_rows = now.count < before.count;
         if let Some(loss) = self.losses.iter_mut().find(|it| it.table == table) {
             loss.has_lost_rows |= has_lost_rows;
+            loss.before.note_cleared(now);
         } else if has_lost_rows || before.cleared_in(now, false).is_some() {
+            before.note_cleared(now);
             self.losses.push(LostRows {
                 table: table.to_owned(),
                 dropped: dropped.to_owned(),

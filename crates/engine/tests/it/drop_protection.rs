@@ -124,6 +124,7 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
         )
     };
     let renamed = "id INTEGER PRIMARY KEY, place REFERENCES room ON DELETE SET NULL, v";
+    let moved = "id INTEGER PRIMARY KEY, added, place REFERENCES room ON DELETE SET NULL, v";
     let mended = "UPDATE mark SET room = id WHERE id < 3; INSERT INTO mark VALUES (3, NULL, 'z');";
     for (rest, is_refused) in [
         (
@@ -147,7 +148,18 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
             rebuilt(renamed, "id + 10, iif(id > 3, 1, NULL), upper(v) FROM mark"),
             true,
         ),
-        (rebuilt(renamed, "id + 10, 1, upper(v) FROM mark"), false),
+        (rebuilt(renamed, "id + 10, 1, upper(v) FROM mark"), true),
+        (rebuilt(renamed, "id + 10, iif(id < 3, id, 1), upper(v) FROM mark"), false),
+        (rebuilt(renamed, "id + 10, iif(id < 3, '' || id, NULL), v FROM mark"), false),
+        ("UPDATE mark SET room = 1 WHERE room IS NULL;".to_owned(), true),
+        ("UPDATE room SET id = id + 10; UPDATE mark SET room = id + 10 WHERE id < 3;".to_owned(), false),
+        (rebuilt("id INTEGER PRIMARY KEY, room NOT NULL, v", "id, coalesce(room, 0), v FROM mark"), true),
+        (rebuilt(moved, "id, 1, room, v FROM mark"), true),
+        (rebuilt(moved, "id, NULL, iif(id < 3, id, NULL), v FROM mark"), false),
+        (
+            "ALTER TABLE mark ADD place REFERENCES room; UPDATE mark SET place = room; ALTER TABLE mark DROP room;".to_owned(),
+            true,
+        ),
         (mended.to_owned(), false),
         (format!("UPDATE mark SET v = upper(v); {mended}"), false),
     ] {
@@ -161,7 +173,7 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
 #[test]
 fn a_backfill_hides_no_cleared_reference_in_a_large_table_or_one_without_a_key() {
     const BACKFILL: &str = "UPDATE mark SET v = -v, room = iif(id > 2, 1, NULL);";
-    const COPY_BACK: &str = "UPDATE mark SET room = 1 WHERE id <= 2;";
+    const COPY_BACK: &str = "UPDATE mark SET room = id, v = -v WHERE id <= 2;";
     for (key, rows) in [("INTEGER PRIMARY KEY", 300_000), ("", 4)] {
         let mut node = rooms(true);
         node.commit(&format!(
@@ -189,4 +201,14 @@ fn rows_with_and_without_references_may_come_back_under_new_keys() {
     node.commit(&format!(
         "{SAVE}{REBUILD} INSERT INTO post (room, author) SELECT room, author FROM kept;"
     ));
+}
+
+#[test]
+fn a_parent_and_the_column_that_refers_to_it_may_go_together() {
+    let mut node = rooms(true);
+    node.commit(
+        "DROP TABLE post; CREATE TABLE mark (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE SET NULL);
+         INSERT INTO mark VALUES (1, 1);",
+    );
+    node.commit("DROP TABLE room; ALTER TABLE mark DROP room; ALTER TABLE mark ADD note;");
 }

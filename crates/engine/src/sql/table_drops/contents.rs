@@ -7,21 +7,23 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::referring_rows::{Collector, ReferringRows, Search};
+use super::references::{Collector, References, Search};
 use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
 /// The approximate number of row hashes sampled from a large table. Counts and column checksums still cover all rows.
 const SAMPLE_ROWS: u64 = 1 << 17;
 
-/// For each column of an ordinary table: its name, whether SQLite generates its values, what a key's action sets it to, and
-/// whether it is part of the primary key.
+/// For each column of an ordinary table: its name, whether SQLite generates its values, what a key's action sets it to,
+/// whether it is part of the primary key, and the table and column that it refers to.
 const COLUMNS: &CStr = c"
     SELECT lower(c.name),
         c.pk > 0 AND count(k.id) = 0 AND (upper(c.type) = 'INTEGER' OR c.dflt_value IS NOT NULL)
             AND NOT EXISTS (SELECT 1 FROM pragma_table_info(t.name, 'main') WHERE pk > 1),
         max(CASE k.on_delete WHEN 'SET NULL' THEN 'NULL' WHEN 'SET DEFAULT' THEN coalesce(c.dflt_value, 'NULL') END),
-        c.pk > 0
+        c.pk > 0,
+        lower(k.\"table\"),
+        lower(coalesce(k.\"to\", (SELECT name FROM pragma_table_info(k.\"table\", 'main') WHERE pk = k.seq + 1)))
     FROM sqlite_schema t, pragma_table_info(t.name, 'main') c
         LEFT JOIN pragma_foreign_key_list(t.name, 'main') k ON lower(k.\"from\") = lower(c.name)
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(t.name) = ?1
@@ -61,10 +63,52 @@ struct Column {
     checksum: u64,
     /// The column tells the rows apart: it is part of the primary key, or the table has none, and no foreign key clears it.
     is_identifying: bool,
-    /// With `cleared`: the rows that had a reference when the table was first read.
-    referring: Option<ReferringRows>,
-    /// How many of those were not found with a reference when it was read again.
+    /// The table that its foreign key refers to.
+    parent: Option<String>,
+    /// The column there.
+    parent_key: Option<String>,
+    /// With `cleared`: its references when the table was first read.
+    references: Option<References>,
+    /// A drop has cleared some of them.
+    was_cleared: bool,
+    /// How many of their rows were not found with a reference when the table was read again.
     missing: u64,
+    /// How many of their values were not found then, although the parent still has all those keys.
+    replaced: u64,
+}
+
+impl Column {
+    /// Finds the column that has taken this one's place in a rebuilt table. `new` has the columns with new names, and their indexes.
+    fn successor(&self, at: usize, new: &[(usize, &Self)], has_parent: bool) -> Option<usize> {
+        let rank = |(place, column): (usize, &Self)| {
+            let is_in_place = place == at && (has_parent || column.parent.is_some());
+            [
+                column.parent == self.parent,
+                is_in_place,
+                column.cleared.is_some(),
+            ]
+        };
+        let best = (0..new.len()).rev().max_by_key(|it| rank(new[*it]));
+        best.filter(|it| rank(new[*it]).contains(&true))
+    }
+
+    /// Whether the parent has a row for each of the `wanted` values. If not, the transaction may have converted its keys.
+    fn parent_has_all(&self, connection: &Connection, mut wanted: Search) -> Result<bool, Code> {
+        let (Some(parent), Some(key)) = (&self.parent, &self.parent_key) else {
+            return Ok(false);
+        };
+        if !columns(connection, parent)?
+            .iter()
+            .any(|it| it.name == *key)
+        {
+            return Ok(false);
+        }
+        let mut keys = select(connection, &as_text(&quoted(key)), parent)?;
+        while wanted.missing > 0 && keys.step()? == Step::Row {
+            wanted.add(hash(keys.column(0)).unwrap_or(0));
+        }
+        Ok(wanted.missing == 0)
+    }
 }
 
 impl TableDigest {
@@ -99,17 +143,21 @@ impl TableDigest {
             return Ok(None);
         }
         let mut kept = self.columns.clone();
-        let is_new = |it: &&Column| self.columns.iter().all(|old| old.name != it.name);
+        let is_new =
+            |(_, it): &(usize, &Column)| self.columns.iter().all(|old| old.name != it.name);
+        let mut new = Vec::from_iter(present.iter().enumerate().filter(is_new));
         for (at, column) in kept.iter_mut().enumerate() {
-            let same = present.iter().find(|it| it.name == column.name);
-            // A rebuild may have renamed a foreign key's column: to the new name in its place, or to that of a new key.
-            let mut new_keys = present
-                .iter()
-                .filter(is_new)
-                .filter(|it| it.cleared.is_some());
-            let renamed = present.get(at).filter(is_new).or(new_keys.next());
-            let found = same.or(renamed.filter(|_| column.cleared.is_some()));
+            let mut found = present.iter().find(|it| it.name == column.name);
+            if let (None, Some(_), Some(parent)) = (found, &column.cleared, &column.parent) {
+                let has_parent = !columns(connection, parent)?.is_empty();
+                let successor = column.successor(at, &new, has_parent);
+                found = successor.map(|it| new.remove(it).1);
+            }
             column.read_as = found.map(|it| it.name.clone());
+            if let Some(found) = found.filter(|it| it.parent.is_some()) {
+                column.parent.clone_from(&found.parent);
+                column.parent_key.clone_from(&found.parent_key);
+            }
         }
         kept.retain(|column| column.read_as.is_some());
         Self::scan(connection, table, kept, self.stride).map(Some)
@@ -126,7 +174,7 @@ impl TableDigest {
             (column.filled, column.checksum) = (0, 0);
             let name = quoted(column.read_as.as_ref().unwrap_or(&column.name));
             list.push(match &column.cleared {
-                Some(cleared) => format!("iif({name} IS ({cleared}), NULL, {name})"),
+                Some(cleared) => as_text(&format!("iif({name} IS ({cleared}), NULL, {name})")),
                 None => name,
             });
         }
@@ -139,9 +187,11 @@ impl TableDigest {
             Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
         let (mut collectors, mut searches) = (Vec::new(), Vec::new());
         for &at in &followed {
-            match columns[at].referring.take() {
+            match columns[at].references.take() {
                 None => collectors.push((at, Collector::new(followed.len()))),
-                Some(wanted) => searches.push((at, Search::new(wanted))),
+                Some(wanted) => {
+                    searches.push((at, Search::new(wanted.rows), Search::new(wanted.values)))
+                }
             }
         }
         while rows.step()? == Step::Row {
@@ -159,12 +209,16 @@ impl TableDigest {
                     key = xxh3_64_with_seed(&value.to_le_bytes(), key);
                 }
             }
-            let mut refers = |at: &usize| !matches!(rows.column(*at), ValueRef::Null);
-            for (_, collector) in collectors.iter_mut().filter(|(at, _)| refers(at)) {
-                collector.add(key);
+            for (at, collector) in &mut collectors {
+                if let Some(value) = hash(rows.column(*at)) {
+                    collector.add((key, value));
+                }
             }
-            for (_, search) in searches.iter_mut().filter(|(at, _)| refers(at)) {
-                search.add(key);
+            for (at, by_row, by_value) in &mut searches {
+                if let Some(value) = hash(rows.column(*at)) {
+                    by_row.add(key);
+                    by_value.add(value);
+                }
             }
             // Cap the sample: the stride alone does not bound it if the table has grown or has many equal rows.
             if row % stride == 0 && (sample.len() as u64) < 4 * SAMPLE_ROWS {
@@ -173,10 +227,17 @@ impl TableDigest {
         }
         sample.sort_unstable();
         for (at, collector) in collectors {
-            columns[at].referring = Some(collector.finish());
+            columns[at].references = Some(collector.finish());
         }
-        for (at, search) in searches {
-            columns[at].missing = search.missing;
+        for (at, by_row, by_value) in searches {
+            let column = &mut columns[at];
+            column.missing = by_row.missing;
+            if column.was_cleared
+                && by_value.missing > 0
+                && column.parent_has_all(connection, by_value.distinct())?
+            {
+                column.replaced = by_value.missing;
+            }
         }
         Ok(Self {
             count,
@@ -190,6 +251,14 @@ impl TableDigest {
     pub(super) fn rename_column(&mut self, from: &str, to: &str) {
         for column in self.columns.iter_mut().filter(|it| it.name == from) {
             to.clone_into(&mut column.name);
+        }
+    }
+
+    /// Notes the columns in which a drop has just cleared references, and deleted no row.
+    pub(super) fn note_cleared(&mut self, now: &Self) {
+        for had in self.columns.iter_mut().filter(|_| now.count == self.count) {
+            let has = now.columns.iter().find(|it| it.name == had.name);
+            had.was_cleared |= has.is_some_and(|it| it.filled < had.filled);
         }
     }
 
@@ -216,13 +285,17 @@ impl TableDigest {
             true => 0,
             false => now.count.saturating_sub(self.count),
         };
+        let is_rekeyed =
+            |(had, has): (&Column, &Column)| had.is_identifying && had.checksum != has.checksum;
+        let has_new_keys =
+            were_deleted || (now.count == self.count && self.pairs(now).any(is_rekeyed));
         let keys = self.pairs(now).filter(|(had, _)| had.cleared.is_some());
         let mut counts = keys.map(|(had, has)| {
-            let is_copy = were_deleted && (is_within || had.checksum == has.checksum);
+            let is_copy = has_new_keys && (is_within || had.checksum == has.checksum);
             // A row that is not found may only have another key. It has lost nothing if every row has a reference.
             let cleared = match is_copy {
                 true => 0,
-                false => has.missing.min(now.count - has.filled),
+                false => has.missing.min(now.count - has.filled).max(has.replaced),
             };
             let kept = has.filled.saturating_sub(added).min(had.filled - cleared);
             (&*had.name, had.filled, kept)
@@ -290,8 +363,12 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
             filled: 0,
             checksum: 0,
             is_identifying: rows.integer(3) != 0,
-            referring: None,
+            parent: rows.text(4),
+            parent_key: rows.text(5),
+            references: None,
+            was_cleared: false,
             missing: 0,
+            replaced: 0,
         });
     }
     let has_key = columns.iter().any(|it| it.is_identifying);
@@ -311,6 +388,11 @@ fn count(connection: &Connection, table: &str) -> Result<u64, Code> {
 fn select(connection: &Connection, list: &str, table: &str) -> Result<Prepared, Code> {
     let sql = CString::new(format!("SELECT {list} FROM main.{}", quoted(table)));
     connection.prepare_internal(&sql.map_err(|_| Code(Code::MISUSE))?)
+}
+
+/// A reference and its key may differ in type, and a rebuild may change either type.
+fn as_text(expression: &str) -> String {
+    format!("CAST({expression} AS TEXT)")
 }
 
 fn hash(value: ValueRef<'_>) -> Option<u64> {

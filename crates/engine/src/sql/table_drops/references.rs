@@ -1,0 +1,93 @@
+//! Follows the references in a column that `ON DELETE SET NULL` or `SET DEFAULT` clears. A count is not enough: a transaction may
+//! give references to other rows, or fill the cleared ones with another value.
+
+use std::sync::Arc;
+
+/// The most references that are remembered for all columns of one table.
+const REFERENCES_MAX: usize = 1 << 19;
+
+/// The hashes of a reference's row key and of its value.
+type Reference = (u64, u64);
+
+/// A column's references. If there are too many, they are a sample that is spread evenly over the table.
+#[derive(Clone, Debug)]
+pub(super) struct References {
+    /// The sorted hashes of the keys of the rows that have one.
+    pub(super) rows: Arc<[u64]>,
+    /// The sorted hashes of their values.
+    pub(super) values: Arc<[u64]>,
+}
+
+/// Collects [`References`] during a scan.
+pub(super) struct Collector {
+    found: Vec<Reference>,
+    capacity: usize,
+    seen: u64,
+    stride: u64,
+}
+
+impl Collector {
+    /// `columns` is the number of the table's columns that are followed.
+    pub(super) fn new(columns: usize) -> Self {
+        Self {
+            found: Vec::new(),
+            capacity: REFERENCES_MAX / columns,
+            seen: 0,
+            stride: 1,
+        }
+    }
+
+    pub(super) fn add(&mut self, reference: Reference) {
+        if self.seen.is_multiple_of(self.stride) {
+            self.found.push(reference);
+        }
+        self.seen += 1;
+        if self.found.len() > self.capacity {
+            self.found = self.found.iter().copied().step_by(2).collect();
+            self.stride *= 2;
+        }
+    }
+
+    pub(super) fn finish(self) -> References {
+        let (mut rows, mut values): (Vec<_>, Vec<_>) = self.found.into_iter().unzip();
+        rows.sort_unstable();
+        values.sort_unstable();
+        References {
+            rows: rows.into(),
+            values: values.into(),
+        }
+    }
+}
+
+/// Looks for sorted hashes in a later scan. Each must be found as often as it is wanted.
+pub(super) struct Search {
+    wanted: Arc<[u64]>,
+    /// How often each hash was found, at the index of its first occurrence.
+    found: Vec<u32>,
+    pub(super) missing: u64,
+}
+
+impl Search {
+    pub(super) fn new(wanted: Arc<[u64]>) -> Self {
+        Self {
+            found: vec![0; wanted.len()],
+            missing: wanted.len() as u64,
+            wanted,
+        }
+    }
+
+    /// Returns a new search that wants each of these hashes once.
+    pub(super) fn distinct(&self) -> Self {
+        Self::new(self.wanted.chunk_by(u64::eq).map(|it| it[0]).collect())
+    }
+
+    pub(super) fn add(&mut self, hash: u64) {
+        let first = self.wanted.partition_point(|it| *it < hash);
+        if let Some(found) = self.found.get_mut(first)
+            && self.wanted.get(first + *found as usize) == Some(&hash)
+        {
+            *found += 1;
+            self.missing -= 1;
+        }
+    }
+}
