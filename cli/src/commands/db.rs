@@ -23,7 +23,7 @@ use tidemark_client::{
 };
 use tidemark_protocol::node::SizeLimit;
 
-pub(crate) use self::display::{preview_text, row_cells};
+pub(crate) use self::display::{INDEX_DIFFERS, preview_text, row_cells};
 pub(crate) use self::history::{history_text, lacks_table};
 use super::sizes;
 use crate::access::NodeArgs;

@@ -318,7 +318,10 @@ async fn preview_says_what_becomes_of_each_table() {
         "{shown}"
     );
     let shown = said(&mut interpreter, &preview).await.unwrap();
-    assert_eq!(shown, "a restore would change nothing\n");
+    assert_eq!(
+        shown,
+        "a restore would change nothing in the schema or the rows\n"
+    );
 }
 
 #[tokio::test]

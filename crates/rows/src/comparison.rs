@@ -16,6 +16,7 @@ use tidemark_protocol::node::SchemaEditKind;
 use tidemark_protocol::{PageNo, ValueRef};
 
 use crate::change::{Change, Table};
+use crate::column_matching::match_columns;
 use crate::cursor::Rows;
 use crate::decoder::KEY_BYTES_MAX;
 use crate::error::{Error, Result};
@@ -257,29 +258,6 @@ impl SharedColumns {
         pair.keeps_rows = now.has_rows() == then.has_rows() && extends(&now.layout, &then.layout);
         Self { now, then, has_key }
     }
-}
-
-/// Returns the indexes of the common columns in each layout, excluding generated ones. A new name at the index of a removed one
-/// counts as a renamed column.
-fn match_columns(one: &Layout, other: &Layout) -> (Vec<usize>, Vec<usize>) {
-    let [ones, others] = [one, other].map(|layout| {
-        let plain = layout
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| !it.is_generated);
-        Vec::from_iter(plain.map(|(at, it)| (at, it.name.to_ascii_lowercase())))
-    });
-    let pairs = ones.iter().enumerate().filter_map(|(place, (at, name))| {
-        let renamed = || {
-            others
-                .get(place)
-                .filter(|new| ones.iter().all(|old| old.1 != new.1))
-        };
-        let partner = others.iter().find(|it| it.1 == *name).or_else(renamed)?;
-        Some((*at, partner.0))
-    });
-    pairs.unzip()
 }
 
 /// Returns a table that has only these columns, and no declared key.

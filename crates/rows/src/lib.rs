@@ -25,6 +25,7 @@
 //! transaction.
 
 mod change;
+mod column_matching;
 mod comparison;
 mod counter;
 mod cursor;

@@ -2,7 +2,7 @@
 
 use tidemark_client::{CompareQuery, Moment, ObjectDifference, RowDifference};
 
-use super::{Databases, OptionalDatabase, find_database, row_cells};
+use super::{Databases, INDEX_DIFFERS, OptionalDatabase, find_database, row_cells};
 use crate::moment::{self, short};
 use crate::output::{blank_table, counted, render_table};
 use crate::progress::with_spinner;
@@ -48,7 +48,7 @@ impl Databases {
             found.from_database, info.name
         )];
         parts.push(match (&*found.differences, &query.table) {
-            ([], None) => "nothing differs".to_owned(),
+            ([], None) => "nothing differs in the schema or the rows".to_owned(),
             ([], Some(table)) => format!(
                 "{} does not differ, or neither state has it",
                 escape_line(table)
@@ -77,7 +77,7 @@ fn counts_text(differences: &[ObjectDifference]) -> String {
     ]);
     for it in differences {
         let definition = match it.differs_only_in_index() {
-            true => "same, but its index differs".to_owned(),
+            true => INDEX_DIFFERS.to_owned(),
             false => it.schema.map(|it| it.to_string()).unwrap_or_default(),
         };
         let counts = [it.counts.inserted, it.counts.updated, it.counts.deleted];

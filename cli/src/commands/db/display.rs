@@ -107,6 +107,9 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
     Vec::from_iter(lines).join("\n")
 }
 
+/// Describes the definition of a virtual table that differs in nothing else.
+pub(crate) const INDEX_DIFFERS: &str = "same, but its index differs";
+
 /// Formats the numbers of a table's rows that differ.
 pub(crate) fn row_cells(counts: [u64; 3], is_uncounted: bool) -> [String; 3] {
     counts.map(|count| match count {
@@ -119,7 +122,7 @@ pub(crate) fn row_cells(counts: [u64; 3], is_uncounted: bool) -> [String; 3] {
 /// Formats the changes that a restore would make.
 pub(crate) fn preview_text(changes: &RestoreChanges) -> String {
     if changes.differences.is_empty() {
-        return "a restore would change nothing".to_owned();
+        return "a restore would change nothing in the schema or the rows".to_owned();
     }
     let mut table = blank_table();
     table.set_header([
@@ -131,18 +134,19 @@ pub(crate) fn preview_text(changes: &RestoreChanges) -> String {
         "changes",
     ]);
     for difference in &changes.differences {
-        let definition = match difference.schema {
-            SchemaChange::Same => "",
-            SchemaChange::Changed => "as it was",
-            SchemaChange::OnlyNow => "goes",
-            SchemaChange::OnlyThen => "comes back",
-        };
         let rows = [
             difference.rows_only_now,
             difference.rows_only_then,
             difference.rows_changed,
         ];
         let rows = row_cells(rows, changes.uncounted.contains(&difference.name));
+        let definition = match difference.schema {
+            SchemaChange::Same if rows.iter().all(String::is_empty) => INDEX_DIFFERS,
+            SchemaChange::Same => "",
+            SchemaChange::Changed => "as it was",
+            SchemaChange::OnlyNow => "goes",
+            SchemaChange::OnlyThen => "comes back",
+        };
         let names = [&difference.kind, &difference.name, definition].map(escape);
         table.add_row(names.into_iter().chain(rows));
     }

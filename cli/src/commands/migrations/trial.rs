@@ -12,7 +12,7 @@ use tidemark_protocol::node::{Difference, SchemaChange};
 use super::apply::{Applied, Migration};
 use super::ledger::Ledger;
 use super::{DatabaseArgs, checksums};
-use crate::commands::db::row_cells;
+use crate::commands::db::{INDEX_DIFFERS, row_cells};
 use crate::commands::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -173,10 +173,14 @@ pub(super) fn show(changes: Vec<Change>) -> String {
     let mut table = output::blank_table();
     table.set_header(["type", "name", "schema", "adds", "deletes", "changes"]);
     for change in changes {
-        let schema = change.schema.unwrap_or_default();
-        let names = [&*change.kind, &change.name, schema].map(terminal::escape);
         let rows = [change.rows_added, change.rows_deleted, change.rows_changed];
-        table.add_row(names.into_iter().chain(row_cells(rows, change.uncounted)));
+        let rows = row_cells(rows, change.uncounted);
+        let schema = match change.schema {
+            None if rows.iter().all(String::is_empty) => INDEX_DIFFERS,
+            schema => schema.unwrap_or_default(),
+        };
+        let names = [&*change.kind, &change.name, schema].map(terminal::escape);
+        table.add_row(names.into_iter().chain(rows));
     }
     output::render_table(table)
 }

@@ -136,6 +136,24 @@ fn rows_that_pages_do_not_show_are_counted_too() {
 }
 
 #[test]
+fn a_renamed_column_is_told_from_its_added_and_dropped_neighbours() {
+    let both = "CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b TEXT, z INT); INSERT INTO t VALUES (1, 1, 'x', 0), (2, 2, 'y', 0)";
+    for (since, changed) in [
+        ("ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO c", 0),
+        ("ALTER TABLE t DROP b; ALTER TABLE t ADD c TEXT", 0),
+        (
+            "CREATE TABLE n(id INTEGER PRIMARY KEY, a INT, tier TEXT DEFAULT 'low', c TEXT, z INT);
+             INSERT INTO n(id, a, c, z) SELECT id, a, nullif(b, 'x'), z FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t",
+            1,
+        ),
+    ] {
+        let (now, past) = states(both, since);
+        let expected = difference("table", "t", SchemaChange::Changed, [0, 0, changed]);
+        assert_eq!(compare(&now, &past, true).unwrap(), [expected], "{since}");
+    }
+}
+
+#[test]
 fn a_search_index_without_content_differs_although_its_rows_do_not() {
     // SQLite cannot even list the rows of the second.
     for (options, uncounted) in [
