@@ -111,15 +111,17 @@ pub(super) struct Tools {
     allowed: Vec<NamePattern>,
     /// The UUIDs of the branches that this process has made. A name could pass to somebody else's database.
     branches: Mutex<Vec<String>>,
+    /// Held while a branch is counted and made, as calls may come at the same time.
+    branching: tokio::sync::Mutex<()>,
 }
 
 impl Tools {
     pub(super) fn new(client: Client, allowed: Vec<NamePattern>) -> Self {
-        let branches = Mutex::default();
         Self {
             client,
             allowed,
-            branches,
+            branches: Mutex::default(),
+            branching: tokio::sync::Mutex::default(),
         }
     }
 
@@ -340,6 +342,9 @@ impl Tools {
             "From {} at {from} to {} at {to}.",
             found.from_database, info.name
         ));
+        if found.differences.is_empty() && query.table.is_some() {
+            answer.say("That table does not differ, or neither state has it. Check its spelling.");
+        }
         Ok(with_differences(answer, found))
     }
 

@@ -69,6 +69,10 @@ await refused("query", { database, sql: "SELECT * FROM [pragma_optimize](65538)"
 await ok("history", { database, table: "ordres" }, "has no table");
 await assert.rejects(attempt("drop_everything", {}), /no tool/);
 
+const many = await Promise.all(Array.from({ length: 13 }, (_, at) => attempt("branch", { database, label: `n${at}` })));
+assert.equal(many.filter((it) => !it.isError).length, 10);
+for (const [at, it] of many.entries()) if (!it.isError) await ok("delete_branch", { database: `shop-agent-n${at}` });
+
 await ok("branch", { database, label: "a" }, branch);
 const rebuild = `CREATE TABLE new (id INTEGER PRIMARY KEY, name TEXT NOT NULL); INSERT INTO new SELECT * FROM customers;
   DROP TABLE customers; ALTER TABLE new RENAME TO customers; UPDATE customers SET name = 'Ada' WHERE id = 1`;
@@ -84,6 +88,11 @@ await refused("restore", { database, to: mistake.before }, "--allow-writes shop"
 const copy = { at: mistake.before, select: "SELECT * FROM orders", write: "INSERT INTO orders VALUES (?, ?, ?) ON CONFLICT DO NOTHING" };
 await refused("copy_rows", { database, ...copy }, "--allow-writes shop");
 await ok("copy_rows", { database: branch, from_database: database, ...copy }, "ran for 499 rows", '"inserted":199');
+const latin = { database: branch, select: "SELECT CAST(x'ff41' AS TEXT)", write: "UPDATE customers SET name = CAST(? AS TEXT) WHERE id = 1" };
+await refused("copy_rows", latin, "column 1", "CAST(column AS BLOB)");
+await ok("copy_rows", { ...latin, select: "SELECT x'ff41'" }, "ran for 1 row");
+await ok("query", { database: branch, sql: "SELECT hex(name) FROM customers WHERE id = 1" }, "FF41");
+await ok("difference", { database: branch, table: "ordres" }, "neither state has it");
 await ok("delete_branch", { database: branch });
 // The name now belongs to somebody else.
 await api("POST", "/shop/branch", { name: branch });

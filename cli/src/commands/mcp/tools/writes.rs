@@ -3,9 +3,11 @@
 //! Each looks its database up once, checks that the agent may change it, and from then on uses its UUID. Each answers with the way
 //! to undo what it did.
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize;
-use tidemark_client::{Bookmark, CompareQuery, DatabaseInfo, Error, Moment, Past, Statement};
+use tidemark_client::{
+    Bookmark, CompareQuery, DatabaseInfo, Error, Moment, Past, Statement, Value,
+};
 use tidemark_migrations::script;
 use tidemark_protocol::failure_texts;
 
@@ -52,6 +54,7 @@ impl Tools {
         label: Option<String>,
         at: Option<String>,
     ) -> anyhow::Result<String> {
+        let _turn = self.branching.lock().await;
         let count = self.branches.lock().len();
         ensure!(
             count < BRANCHES_MAX,
@@ -149,6 +152,14 @@ impl Tools {
             rows.len() <= COPIED_ROWS_MAX,
             "nothing was changed: select has more than {COPIED_ROWS_MAX} rows. Copy them in parts, by ranges of their key"
         );
+        // A node answers with this character in the place of bytes that are not UTF-8.
+        let is_inexact = |it: &Value| matches!(it, Value::Text(text) if text.contains(char::REPLACEMENT_CHARACTER));
+        if let Some(at) = rows.iter().find_map(|row| row.iter().position(is_inexact)) {
+            bail!(
+                "nothing was changed: column {} of select has text that may not be valid UTF-8. To copy its exact bytes, select CAST(column AS BLOB), and write CAST(? AS TEXT)",
+                at + 1
+            );
+        }
         let done = format!(
             "The statement ran for {}, and was committed",
             counted(rows.len() as u64, "row")
