@@ -94,7 +94,7 @@ impl BackupStatus {
             help,
             tests.failed_databases.clone(),
         );
-        let help = "When a database was last restored out of the backup, in seconds since 1970; 0: there is none";
+        let help = "When a database was last restored out of the backup, in seconds since 1970, or else when the node started; 0: there is no backup";
         registry.register("copy_proved_timestamp_seconds", help, tests.newest.clone());
     }
 }
