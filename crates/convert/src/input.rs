@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use flate2::read::MultiGzDecoder;
-use tempfile::TempDir;
+use tidemark_host::TempDir;
 use tidemark_protocol::convert::{Allowed, Content, HEAD_BYTES, INPUT};
 
 /// The name that stands for standard input.

@@ -9,8 +9,9 @@ use clap::Parser;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use indicatif::HumanBytes;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::NamedTempFile;
 use tidemark_convert::{Format, from_sql};
+use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::Moment;
 use tidemark_protocol::convert::{FileFormat, OutputFile, unpacked_name};
 use tidemark_protocol::dump::DumpOptions;
@@ -174,10 +175,11 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
     // Work in the output's folder, so that a rename can put the result in place.
     let folder = file.and_then(Path::parent);
     let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
-    let work = match (file, folder) {
-        (Some(_), Some(folder)) => TempDir::new_in(folder),
-        (Some(_), None) => TempDir::new_in("."),
-        (None, _) => TempDir::new(),
+    let work = match file {
+        Some(_) => {
+            TempDir::with_prefix_in(".tmp", &DiskPath::system(folder.unwrap_or(Path::new("."))))
+        }
+        None => TempDir::new(),
     };
     let work = work.context("make a temporary directory")?;
     let sql = work.path().join("export.sql");
@@ -351,7 +353,7 @@ mod tests {
     #[test]
     fn the_name_gives_both_format_and_compression() {
         let folder = TempDir::new().unwrap();
-        let made = folder.path().join("rows");
+        let made = folder.path().join("rows").to_path_buf();
         std::fs::write(&made, "rows").unwrap();
         let written = |name: &str, format| {
             let args = Destination::parse_words(&[name.to_owned()]).unwrap();

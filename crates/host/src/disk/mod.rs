@@ -12,7 +12,7 @@ mod temp_dir;
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,9 +50,13 @@ pub trait Disk: Send + Sync + 'static {
         Ok(Arc::new(tempfile::tempfile_in(directory)?))
     }
 
-    /// Makes a directory in `directory` whose name begins with `prefix` and is new.
+    /// Makes a directory in `directory` whose name begins with `prefix` and is new. Only this user may enter it, as it may get rows.
     fn temporary_dir(&self, directory: &Path, prefix: &str) -> io::Result<PathBuf> {
-        Ok(tempfile::TempDir::with_prefix_in(prefix, directory)?.keep())
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix(prefix)
+            .permissions(fs::Permissions::from_mode(0o700));
+        Ok(builder.tempdir_in(directory)?.keep())
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {

@@ -42,3 +42,16 @@ impl Drop for TempDir {
         let _ = self.0.remove_dir_all();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn other_users_cannot_enter_it() -> std::io::Result<()> {
+        let directory = super::TempDir::new()?;
+        let mode = std::fs::metadata(&directory)?.permissions().mode();
+        assert_eq!(mode & 0o777, 0o700);
+        Ok(())
+    }
+}
