@@ -154,7 +154,7 @@ pub use tidemark_protocol::dump::DumpOptions;
 pub use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase, Remains};
 pub use tidemark_protocol::exact_json::ExactJson;
 pub use tidemark_protocol::history_search::{
-    ChangeKind, ChangedTable, FoundTransaction, HistorySearch, SearchResult,
+    ChangeKind, ChangedTable, FoundTransaction, HistoryGap, HistorySearch, SearchResult,
 };
 pub use tidemark_protocol::index_advice::{IndexAdvice, SuggestedIndex};
 pub use tidemark_protocol::load::{DatabaseLoad, Load, LoadOrder, LoadReport};

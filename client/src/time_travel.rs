@@ -5,7 +5,7 @@ use serde::Deserialize;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::difference::{CompareQuery, Comparison, RestoreChanges};
 use tidemark_protocol::history_search::{
-    ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
+    ChangeKind, HistoryGap, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
@@ -102,6 +102,11 @@ impl Client {
         name_or_uuid: &str,
         search: &HistorySearch,
     ) -> Result<SearchResult, Error> {
+        // The history may also lack the newest transactions. Only the present state shows that.
+        let mut present = match search.until.is_none() && search.kind != Some(ChangeKind::Schema) {
+            true => Some(self.current_bookmark(name_or_uuid).await?),
+            false => None,
+        };
         let (mut all, mut until, mut size) =
             (SearchResult::default(), search.until, SEARCHED_FIRST);
         loop {
@@ -131,7 +136,12 @@ impl Client {
                     .map_err(|it| explain_missing_route(it, "0.4.0", "search the history"))?
                     .result()?,
             };
+            if let (Some(newest), Some(present)) = (part.searched_from, present.take()) {
+                all.gaps.extend(HistoryGap::between(newest, present));
+            }
+            all.gaps.append(&mut part.gaps);
             all.transactions.append(&mut part.transactions);
+            all.searched_from = all.searched_from.or(part.searched_from);
             all.searched += part.searched;
             all.searched_back_to = part.searched_back_to.or(all.searched_back_to);
             (all.next, until) = (part.next, part.next.map(Moment::Bookmark));
@@ -161,6 +171,7 @@ impl Client {
             searched_back_to: entries.last().map(|it| it.time.clone()),
             next: entries.get(query.limit - 1).map(|it| it.previous_bookmark),
             transactions: entries.into_iter().map(Into::into).collect(),
+            ..SearchResult::default()
         })
     }
 

@@ -110,10 +110,30 @@ pub struct SearchResult {
     pub transactions: Vec<FoundTransaction>,
     /// How many transactions were examined.
     pub searched: usize,
+    /// The state after the newest one that was examined, unless that is from before an undeletion.
+    pub searched_from: Option<Bookmark>,
     /// The commit time of the oldest one that was examined.
     pub searched_back_to: Option<String>,
     /// The `until` with which the search continues. `None` if it has reached the beginning of the history.
     pub next: Option<Bookmark>,
+    /// The transactions that could not be examined, because the history lacks them. A search for changes of the schema lists none.
+    pub gaps: Vec<HistoryGap>,
+}
+
+/// Consecutive transactions that the history lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryGap {
+    /// The state before them.
+    pub from: Bookmark,
+    /// The state after them.
+    pub to: Bookmark,
+}
+
+impl HistoryGap {
+    /// Returns the gap between a transaction's result and the next state that is known, if there is one.
+    pub fn between(from: Bookmark, to: Bookmark) -> Option<Self> {
+        (from.claimed().seq < to.claimed().seq).then_some(Self { from, to })
+    }
 }
 
 /// A transaction, and its net change of each table.

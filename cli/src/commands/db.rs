@@ -24,7 +24,7 @@ use tidemark_client::{
 use tidemark_protocol::node::SizeLimit;
 
 pub(crate) use self::display::{INDEX_DIFFERS, preview_text, row_cells};
-pub(crate) use self::history::{history_text, lacks_table};
+pub(crate) use self::history::{gaps_text, history_text, lacks_table};
 use super::sizes;
 use crate::access::NodeArgs;
 use crate::output::named;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
-use tidemark_client::{Bookmark, Client, HistoryEntry, HistoryQuery, Moment, Past};
+use tidemark_client::{Bookmark, Client, HistoryEntry, HistoryQuery, HistorySearch, Moment, Past};
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 use tidemark_tests::program::{self, Ran};
@@ -332,6 +332,19 @@ async fn removed_cell_takes_only_its_own_part_of_the_past() {
     }
     let listed = output(tidemark(&["db", "history", "shop", "--url", &home.url()]).await);
     assert_eq!(listed.matches("not kept").count(), 1, "{listed}");
+    let search = HistorySearch {
+        table: Some("none".to_owned()),
+        ..HistorySearch::default()
+    };
+    let found = client(home)
+        .search_history("shop", &search)
+        .await
+        .expect("search");
+    assert_eq!(
+        (found.transactions.len(), found.gaps.len()),
+        (0, 1),
+        "{found:?}"
+    );
     marks.drain(2..4);
     check_lists(&history(&client(home), None, 100).await, &marks);
 }

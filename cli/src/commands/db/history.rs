@@ -1,6 +1,8 @@
 //! `tidemark db history` finds transactions, and shows what each did.
 
-use tidemark_client::{ChangeKind, ChangedTable, Client, FoundTransaction, HistorySearch, Moment};
+use tidemark_client::{
+    ChangeKind, ChangedTable, Client, FoundTransaction, HistoryGap, HistorySearch, Moment,
+};
 
 use super::{Databases, OptionalDatabase, find_database};
 use crate::moment::{self, local, short};
@@ -60,6 +62,9 @@ impl Databases {
                 info.name
             );
         }
+        if let Some(gaps) = gaps_text(&found.gaps) {
+            note!("{gaps}");
+        }
         if !self.json && !transactions.is_empty() {
             let line = |words: &[&str]| self.nodes.command_line(words);
             let diff = line(&[
@@ -94,6 +99,16 @@ pub(crate) async fn lacks_table(client: &Client, uuid: &str, search: &HistorySea
         .database(uuid)
         .prepare("SELECT 1 FROM sqlite_schema WHERE name = ? COLLATE NOCASE");
     matches!(query.bind(table.as_str()).first::<i64>().await, Ok(None))
+}
+
+/// Names the transactions that a search could not examine, if there are any.
+pub(crate) fn gaps_text(gaps: &[HistoryGap]) -> Option<String> {
+    let ranges = gaps
+        .iter()
+        .map(|it| format!("from {} to {}", short(it.from), short(it.to)));
+    let ranges = first_lines(ranges).join(", ");
+    (!gaps.is_empty())
+        .then(|| format!("the history lacks the transactions {ranges}, so they were not searched"))
 }
 
 pub(crate) fn history_text(transactions: &[FoundTransaction], search: &HistorySearch) -> String {

@@ -15,7 +15,7 @@ use tidemark_protocol::pattern::NamePattern;
 
 use super::answer::{Answer, shortened};
 use super::read_only;
-use crate::commands::db::{find_database, lacks_table};
+use crate::commands::db::{find_database, gaps_text, lacks_table};
 use crate::moment::{self, short};
 
 pub(super) const INSTRUCTIONS: &str = "Tidemark databases are SQLite. Every past state is kept for some weeks, and a bookmark names \
@@ -303,6 +303,9 @@ impl Tools {
         ));
         if found.transactions.is_empty() && lacks_table(&self.client, &uuid, &search).await {
             answer.say("The database has no table of that name now. Check its spelling.");
+        }
+        if let Some(gaps) = gaps_text(&found.gaps) {
+            answer.say(format!("The answer may be incomplete: {gaps}."));
         }
         if let Some(next) = found.next {
             let limit = if found.transactions.len() == search.limit {

@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use tidemark_client::{ChangeKind, HistorySearch, Moment, Past};
 
 use super::{Confirmation, Interpreter, OutputStyle};
-use crate::commands::db::{history_text, preview_text};
+use crate::commands::db::{gaps_text, history_text, preview_text};
 use crate::moment::short;
 use crate::progress::with_spinner;
 use crate::terminal::{Out, note};
@@ -44,6 +44,9 @@ impl Interpreter {
             .search_history(self.current_db()?.database.name(), &search);
         let work = async { Ok(with_spinner("reading the history", found).await?) };
         let found = self.unless_interrupted(work, "stopped waiting").await?;
+        if let Some(gaps) = gaps_text(&found.gaps) {
+            note!("{gaps}");
+        }
         Ok(writeln!(
             out,
             "{}",

@@ -16,8 +16,8 @@ use tidemark_gateway::metrics::Route;
 use tidemark_host::Deadline;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::history_search::{
-    ChangeKind, ChangedTable, FoundTransaction, HistorySearch, SEARCHED_PER_REQUEST_MAX,
-    SearchResult,
+    ChangeKind, ChangedTable, FoundTransaction, HistoryGap, HistorySearch,
+    SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position};
@@ -149,6 +149,20 @@ async fn find(
     }
     found.searched_back_to = listed[..found.searched].last().map(|it| it.time.clone());
     found.next = listed.get(found.searched).map(|it| it.bookmark);
+    found.searched_from = listed
+        .first()
+        .filter(|it| !it.before_undelete)
+        .map(|it| it.bookmark);
+    if !query.schema_only {
+        let pairs = listed.windows(2).take(found.searched);
+        let gap = |pair: &[HistoryEntry]| {
+            HistoryGap::between(pair[1].bookmark, pair[0].previous_bookmark)
+        };
+        found.gaps = pairs
+            .filter(|pair| !pair[1].before_undelete)
+            .filter_map(gap)
+            .collect();
+    }
     Ok(found)
 }
 

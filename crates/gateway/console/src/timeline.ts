@@ -26,6 +26,7 @@ interface Found {
   transactions: Entry[];
   searched_back_to: string | null;
   next: string | null;
+  gaps: unknown[];
 }
 
 const kind = $<HTMLSelectElement>("timeline-kind");
@@ -65,7 +66,9 @@ async function search(params: URLSearchParams): Promise<void> {
     more.hidden = found.next === null;
     const backTo = found.next && found.transactions.length < PAGE_ENTRIES && found.searched_back_to;
     const none = entries.length > 0 ? "" : "There are none.";
-    say($("timeline-note"), backTo ? `Searched back to ${localTime(new Date(backTo))}.` : none);
+    const reach = backTo ? `Searched back to ${localTime(new Date(backTo))}.` : none;
+    const gaps = found.gaps.length > 0 ? "The history lacks some transactions, so they were not searched." : "";
+    say($("timeline-note"), `${reach} ${gaps}`.trim());
     drawTimeline();
   } catch (error) {
     if (turn === asked) say($("timeline-note"), messageOf(error));
