@@ -161,6 +161,14 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
             true,
         ),
         (mended.to_owned(), false),
+        ("UPDATE mark SET room = 3 - id WHERE id < 3;".to_owned(), false),
+        ("DELETE FROM room WHERE id = 2; UPDATE mark SET room = 1 WHERE id < 3;".to_owned(), false),
+        ("UPDATE room SET id = 9 WHERE id = 2; UPDATE mark SET room = 9 WHERE room IS NULL;".to_owned(), true),
+        ("ALTER TABLE mark ADD place; UPDATE mark SET place = room; ALTER TABLE mark DROP room;".to_owned(), true),
+        (
+            "CREATE TABLE hall (id INTEGER PRIMARY KEY); DROP TABLE room; ALTER TABLE mark ADD hall REFERENCES hall; ALTER TABLE mark DROP room;".to_owned(),
+            true,
+        ),
         (format!("UPDATE mark SET v = upper(v); {mended}"), false),
     ] {
         let mut node = rooms(true);

@@ -67,47 +67,47 @@ struct Column {
     parent: Option<String>,
     /// The column there.
     parent_key: Option<String>,
-    /// With `cleared`: its references when the table was first read.
+    /// With `cleared`: its references.
     references: Option<References>,
     /// A drop has cleared some of them.
     was_cleared: bool,
-    /// How many of their rows were not found with a reference when the table was read again.
+    /// In a table that was read again: how many rows that had a reference were not found with one.
     missing: u64,
-    /// How many of their values were not found then, although the parent still has all those keys.
+    /// And how many references were not found, although the parent still has their keys.
     replaced: u64,
 }
 
 impl Column {
-    /// Finds the column that has taken this one's place in a rebuilt table. `new` has the columns with new names, and their indexes.
+    /// Finds the column that has most likely taken over this one's references. `new` has the columns with new names, and their
+    /// indexes. If the parent is gone, only a foreign key can have.
     fn successor(&self, at: usize, new: &[(usize, &Self)], has_parent: bool) -> Option<usize> {
-        let rank = |(place, column): (usize, &Self)| {
-            let is_in_place = place == at && (has_parent || column.parent.is_some());
-            [
-                column.parent == self.parent,
-                is_in_place,
-                column.cleared.is_some(),
-            ]
-        };
-        let best = (0..new.len()).rev().max_by_key(|it| rank(new[*it]));
-        best.filter(|it| rank(new[*it]).contains(&true))
+        let candidates = new.iter().enumerate().rev();
+        let candidates = candidates.filter(|(_, (_, it))| has_parent || it.parent.is_some());
+        let best = candidates.max_by_key(|(_, (place, it))| {
+            (it.parent == self.parent, it.parent.is_some(), *place == at)
+        });
+        best.map(|(index, _)| index)
     }
 
-    /// Whether the parent has a row for each of the `wanted` values. If not, the transaction may have converted its keys.
-    fn parent_has_all(&self, connection: &Connection, mut wanted: Search) -> Result<bool, Code> {
+    /// Counts the `missing` references whose parent still has a row with that key.
+    fn count_replaced(&self, connection: &Connection, mut missing: Search) -> Result<u64, Code> {
         let (Some(parent), Some(key)) = (&self.parent, &self.parent_key) else {
-            return Ok(false);
+            return Ok(0);
         };
         if !columns(connection, parent)?
             .iter()
             .any(|it| it.name == *key)
         {
-            return Ok(false);
+            return Ok(0);
         }
-        let mut keys = select(connection, &as_text(&quoted(key)), parent)?;
-        while wanted.missing > 0 && keys.step()? == Step::Row {
-            wanted.add(hash(keys.column(0)).unwrap_or(0));
+        let (all, mut keys) = (
+            missing.missing,
+            select(connection, &as_text(&quoted(key)), parent)?,
+        );
+        while missing.missing > 0 && keys.step()? == Step::Row {
+            missing.add_all(hash(keys.column(0)).unwrap_or(0));
         }
-        Ok(wanted.missing == 0)
+        Ok(all - missing.missing)
     }
 }
 
@@ -185,15 +185,12 @@ impl TableDigest {
         let (mut count, mut sample) = (0, Vec::new());
         let followed =
             Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
-        let (mut collectors, mut searches) = (Vec::new(), Vec::new());
-        for &at in &followed {
-            match columns[at].references.take() {
-                None => collectors.push((at, Collector::new(followed.len()))),
-                Some(wanted) => {
-                    searches.push((at, Search::new(wanted.rows), Search::new(wanted.values)))
-                }
-            }
-        }
+        let mut scans = Vec::from_iter(followed.iter().map(|&at| {
+            let earlier = columns[at].references.as_ref();
+            let searches =
+                earlier.map(|it| [&it.rows, &it.values].map(|it| Search::new(Arc::clone(it))));
+            (at, Collector::new(followed.len()), searches)
+        }));
         while rows.step()? == Step::Row {
             count += 1;
             let (mut row, mut key) = (0, 0);
@@ -209,13 +206,12 @@ impl TableDigest {
                     key = xxh3_64_with_seed(&value.to_le_bytes(), key);
                 }
             }
-            for (at, collector) in &mut collectors {
-                if let Some(value) = hash(rows.column(*at)) {
-                    collector.add((key, value));
-                }
-            }
-            for (at, by_row, by_value) in &mut searches {
-                if let Some(value) = hash(rows.column(*at)) {
+            for (at, collector, searches) in &mut scans {
+                let Some(value) = hash(rows.column(*at)) else {
+                    continue;
+                };
+                collector.add((key, value));
+                if let Some([by_row, by_value]) = searches {
                     by_row.add(key);
                     by_value.add(value);
                 }
@@ -226,18 +222,15 @@ impl TableDigest {
             }
         }
         sample.sort_unstable();
-        for (at, collector) in collectors {
-            columns[at].references = Some(collector.finish());
-        }
-        for (at, by_row, by_value) in searches {
-            let column = &mut columns[at];
-            column.missing = by_row.missing;
-            if column.was_cleared
-                && by_value.missing > 0
-                && column.parent_has_all(connection, by_value.distinct())?
-            {
-                column.replaced = by_value.missing;
+        for (at, collector, searches) in scans {
+            let (column, found) = (&mut columns[at], collector.finish());
+            if let (Some(earlier), Some([by_row, by_value])) = (&column.references, searches) {
+                column.missing = by_row.missing;
+                if column.was_cleared && !earlier.may_be_renumbered_in(&found) {
+                    column.replaced = column.count_replaced(connection, by_value)?;
+                }
             }
+            column.references = Some(found);
         }
         Ok(Self {
             count,

@@ -18,6 +18,14 @@ pub(super) struct References {
     pub(super) values: Arc<[u64]>,
 }
 
+impl References {
+    /// Whether `now` may be the same references after the parent's keys were renumbered: as many, to as many parents.
+    pub(super) fn may_be_renumbered_in(&self, now: &Self) -> bool {
+        let parents = |it: &Self| it.values.chunk_by(u64::eq).count();
+        self.values.len() == now.values.len() && parents(self) > 1 && parents(self) == parents(now)
+    }
+}
+
 /// Collects [`References`] during a scan.
 pub(super) struct Collector {
     found: Vec<Reference>,
@@ -76,11 +84,6 @@ impl Search {
         }
     }
 
-    /// Returns a new search that wants each of these hashes once.
-    pub(super) fn distinct(&self) -> Self {
-        Self::new(self.wanted.chunk_by(u64::eq).map(|it| it[0]).collect())
-    }
-
     pub(super) fn add(&mut self, hash: u64) {
         let first = self.wanted.partition_point(|it| *it < hash);
         if let Some(found) = self.found.get_mut(first)
@@ -88,6 +91,15 @@ impl Search {
         {
             *found += 1;
             self.missing -= 1;
+        }
+    }
+
+    /// Takes every occurrence of this hash for found.
+    pub(super) fn add_all(&mut self, hash: u64) {
+        let mut missing = u64::MAX;
+        while self.missing < missing {
+            missing = self.missing;
+            self.add(hash);
         }
     }
 }
