@@ -18,11 +18,16 @@ impl Placed<'_> {
         self.column.name.eq_ignore_ascii_case(&other.name)
     }
 
+    fn has_type_of(&self, other: &Self) -> bool {
+        self.column
+            .declared_type
+            .eq_ignore_ascii_case(&other.column.declared_type)
+    }
+
     /// Whether both have the same type and default, and stand between the same kept columns.
     fn resembles(&self, other: &Self) -> bool {
-        let (one, two) = (self.column, other.column);
-        one.declared_type.eq_ignore_ascii_case(&two.declared_type)
-            && one.default == two.default
+        self.has_type_of(other)
+            && self.column.default == other.column.default
             && self.kept_before == other.kept_before
     }
 }
@@ -34,7 +39,7 @@ pub(crate) fn match_columns(one: &Layout, other: &Layout) -> (Vec<usize>, Vec<us
         |one, other| one.has_name_of(other.column),
         |one, other| one.resembles(other) && one.place == other.place,
         |one, other| one.resembles(other),
-        |one, other| one.place == other.place,
+        |one, other| one.has_type_of(other) && one.place == other.place,
     ];
     let (mut ones, mut others) = (placed(one, other), placed(other, one));
     let mut pairs = Vec::new();

@@ -141,6 +141,7 @@ fn a_renamed_column_is_told_from_its_added_and_dropped_neighbours() {
     for (since, changed) in [
         ("ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO c", 0),
         ("ALTER TABLE t DROP b; ALTER TABLE t ADD c TEXT", 0),
+        ("ALTER TABLE t DROP z; ALTER TABLE t ADD c TEXT", 0),
         (
             "CREATE TABLE n(id INTEGER PRIMARY KEY, a INT, tier TEXT DEFAULT 'low', c TEXT, z INT);
              INSERT INTO n(id, a, c, z) SELECT id, a, nullif(b, 'x'), z FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t",
