@@ -234,7 +234,7 @@ fn find_all(
         .map(|it| (it.id, cells::label(it)));
     let all =
         std::iter::once((LocalId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
-    let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
+    let (mut positions, mut lacking, mut erased) = (HashMap::new(), Vec::new(), Vec::new());
     let out = recovery.output;
     let moves = match remains.has_cells {
         true => Moves::read(remains).context("read the catalogue's record of moves")?,
@@ -260,6 +260,7 @@ fn find_all(
         }
         if remains.is_erased(LocalId::first(moves.uuid_of(database)), &listing) {
             losses = vec![ERASED_WARNING.to_owned()];
+            erased.extend(is_needed.then(|| name.clone()));
         }
         losses.retain(|_| is_needed);
         for loss in &losses {
@@ -321,10 +322,17 @@ fn find_all(
     limit
         .iter()
         .try_for_each(|limit| writeln!(out, "{limit}"))?;
+    let revived = match erased.is_empty() {
+        true => String::new(),
+        false => format!(
+            ". Accepting the loss brings back {}, which you must then erase again",
+            short_list(&erased)
+        ),
+    };
     ensure!(
         lacking.is_empty() || options.accept_loss,
         "writes to {} are missing, or may be, and nothing was written. Add sources that have them, or give them up with \
-         --accept-loss",
+         --accept-loss{revived}",
         short_list(&lacking)
     );
     if let Some(cell) = catalogue.cells().map(|cells| cells.own)
@@ -342,7 +350,7 @@ fn find_all(
         .any(|it| !remains.is_earlier(it) && it.ends_ms().is_some());
     let verdict = match (lacking.is_empty(), limit, is_known) {
         (false, ..) => format!(
-            "lacks writes to {}, or may, and has the rest",
+            "lacks writes to {}, or may, and has the rest{revived}",
             short_list(&lacking)
         ),
         (true, Some(_), false) => "has all that the sources have".to_owned(),

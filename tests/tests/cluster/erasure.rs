@@ -50,7 +50,8 @@ async fn recover_neither_offers_nor_writes_an_erased_database() {
     assert!(succeeded && !report.contains("--database"), "{report}");
 
     let (succeeded, report) = recover(&[&store, &data, "--at", &before]).await;
-    let is_reported = report.contains("tenant: MISSING: it was erased");
+    let is_reported =
+        report.contains("tenant: MISSING: it was erased") && report.contains("brings back tenant");
     assert!(!succeeded && is_reported, "{report}");
 
     let found = home.path().join("found").display().to_string();
