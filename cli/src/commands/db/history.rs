@@ -76,6 +76,18 @@ impl Databases {
                 line(&["db", "restore", &info.name, "--to", "BEFORE"])
             );
         }
+        if transactions.is_empty()
+            && found.next.is_none()
+            && search.kind != Some(ChangeKind::Schema)
+        {
+            match &found.searched_back_to {
+                Some(time) => note!("the history of {} begins at {}", info.name, local(time)),
+                None => note!(
+                    "the history has no transaction of {} up to that state",
+                    info.name
+                ),
+            }
+        }
         // A search that ended early says so even with --json, or the lack of a match would look final.
         if let (Some(next), Some(time)) = (found.next, &found.searched_back_to)
             && (!self.json || transactions.len() < search.limit)
