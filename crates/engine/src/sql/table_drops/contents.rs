@@ -274,10 +274,6 @@ impl TableDigest {
     /// of those that were kept. Rows that were deleted and copied back (`were_deleted`) may have new keys.
     pub(super) fn cleared_in(&self, now: &Self, were_deleted: bool) -> Option<(&str, u64, u64)> {
         let is_within = self.is_within(now);
-        let added = match is_within {
-            true => 0,
-            false => now.count.saturating_sub(self.count),
-        };
         let is_rekeyed =
             |(had, has): (&Column, &Column)| had.is_identifying && had.checksum != has.checksum;
         let has_new_keys =
@@ -290,7 +286,7 @@ impl TableDigest {
                 true => 0,
                 false => has.missing.min(now.count - has.filled).max(has.replaced),
             };
-            let kept = has.filled.saturating_sub(added).min(had.filled - cleared);
+            let kept = has.filled.min(had.filled - cleared);
             (&*had.name, had.filled, kept)
         });
         counts.find(|(_, had, has)| has < had)
