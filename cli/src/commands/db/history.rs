@@ -83,7 +83,7 @@ impl Databases {
             match &found.searched_back_to {
                 Some(time) => note!("the history of {} begins at {}", info.name, local(time)),
                 None => note!(
-                    "the history has no transaction of {} up to that state",
+                    "the history has no transaction of {} that could be searched",
                     info.name
                 ),
             }

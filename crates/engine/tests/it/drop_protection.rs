@@ -161,6 +161,7 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
             true,
         ),
         (mended.to_owned(), false),
+        ("UPDATE room SET id = id + 10; UPDATE mark SET room = 11;".to_owned(), true),
         ("UPDATE mark SET room = 3 - id WHERE id < 3;".to_owned(), false),
         ("DELETE FROM room WHERE id = 2; UPDATE mark SET room = 1 WHERE id < 3;".to_owned(), false),
         ("UPDATE room SET id = 9 WHERE id = 2; UPDATE mark SET room = 9 WHERE room IS NULL;".to_owned(), true),

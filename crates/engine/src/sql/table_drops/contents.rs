@@ -73,7 +73,7 @@ struct Column {
     was_cleared: bool,
     /// In a table that was read again: how many rows that had a reference were not found with one.
     missing: u64,
-    /// And how many references were not found, although the parent still has their keys.
+    /// And how many references other values have replaced.
     replaced: u64,
 }
 
@@ -89,8 +89,17 @@ impl Column {
         best.map(|(index, _)| index)
     }
 
-    /// Counts the `missing` references whose parent still has a row with that key.
-    fn count_replaced(&self, connection: &Connection, mut missing: Search) -> Result<u64, Code> {
+    /// Counts the references that other values have replaced: those `missing` ones whose key the parent still has. If all now have
+    /// one value, although the parent has enough rows, then each missing one counts.
+    fn count_replaced(
+        &self,
+        connection: &Connection,
+        [earlier, now]: [&References; 2],
+        mut missing: Search,
+    ) -> Result<u64, Code> {
+        if !self.was_cleared || earlier.may_be_renumbered_in(now) {
+            return Ok(0);
+        }
         let (Some(parent), Some(key)) = (&self.parent, &self.parent_key) else {
             return Ok(0);
         };
@@ -99,6 +108,9 @@ impl Column {
             .any(|it| it.name == *key)
         {
             return Ok(0);
+        }
+        if now.keys() == 1 && (2..=count(connection, parent)?).contains(&earlier.keys()) {
+            return Ok(missing.missing);
         }
         let (all, mut keys) = (
             missing.missing,
@@ -226,9 +238,7 @@ impl TableDigest {
             let (column, found) = (&mut columns[at], collector.finish());
             if let (Some(earlier), Some([by_row, by_value])) = (&column.references, searches) {
                 column.missing = by_row.missing;
-                if column.was_cleared && !earlier.may_be_renumbered_in(&found) {
-                    column.replaced = column.count_replaced(connection, by_value)?;
-                }
+                column.replaced = column.count_replaced(connection, [earlier, &found], by_value)?;
             }
             column.references = Some(found);
         }

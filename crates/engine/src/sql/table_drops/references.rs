@@ -19,10 +19,14 @@ pub(super) struct References {
 }
 
 impl References {
-    /// Whether `now` may be the same references after the parent's keys were renumbered: as many, to as many parents.
+    /// Returns the number of different keys that they refer to.
+    pub(super) fn keys(&self) -> u64 {
+        self.values.chunk_by(u64::eq).count() as u64
+    }
+
+    /// Whether `now` may be the same references after the parent's keys were renumbered: as many, to as many keys.
     pub(super) fn may_be_renumbered_in(&self, now: &Self) -> bool {
-        let parents = |it: &Self| it.values.chunk_by(u64::eq).count();
-        self.values.len() == now.values.len() && parents(self) > 1 && parents(self) == parents(now)
+        self.values.len() == now.values.len() && self.keys() > 1 && self.keys() == now.keys()
     }
 }
 
