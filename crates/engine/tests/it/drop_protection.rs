@@ -161,6 +161,16 @@ fn cleared_references_are_not_hidden_by_other_rows_or_a_new_name() {
             true,
         ),
         (mended.to_owned(), false),
+        ("UPDATE mark SET room = 1; INSERT INTO mark VALUES (3, 2, 'z');".to_owned(), true),
+        (
+            "UPDATE room SET id = id + 10; UPDATE mark SET room = 11; INSERT INTO mark VALUES (3, 12, 'z');".to_owned(),
+            true,
+        ),
+        (
+            "UPDATE mark SET room = 1 WHERE id = 1; INSERT INTO mark VALUES (3, 2, 'z'); DELETE FROM mark WHERE id = 4;".to_owned(),
+            true,
+        ),
+        (rebuilt(renamed, "id + 1, iif(id < 3, id, NULL), v FROM mark"), false),
         ("UPDATE room SET id = id + 10; UPDATE mark SET room = 11;".to_owned(), true),
         ("UPDATE mark SET room = 3 - id WHERE id < 3;".to_owned(), false),
         ("DELETE FROM room WHERE id = 2; UPDATE mark SET room = 1 WHERE id < 3;".to_owned(), false),

@@ -7,7 +7,7 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::references::{Collector, References, Search};
+use super::references::{Collector, Comparison, References, Search};
 use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
@@ -67,7 +67,7 @@ struct Column {
     parent: Option<String>,
     /// The column there.
     parent_key: Option<String>,
-    /// With `cleared`: its references.
+    /// With `cleared`: its references when the table was first read.
     references: Option<References>,
     /// A drop has cleared some of them.
     was_cleared: bool,
@@ -197,12 +197,15 @@ impl TableDigest {
         let (mut count, mut sample) = (0, Vec::new());
         let followed =
             Vec::from_iter((0..columns.len()).filter(|at| columns[*at].cleared.is_some()));
-        let mut scans = Vec::from_iter(followed.iter().map(|&at| {
-            let earlier = columns[at].references.as_ref();
-            let searches =
-                earlier.map(|it| [&it.rows, &it.values].map(|it| Search::new(Arc::clone(it))));
-            (at, Collector::new(followed.len()), searches)
-        }));
+        let (mut collectors, mut comparisons) = (Vec::new(), Vec::new());
+        for &at in &followed {
+            match columns[at].references.take() {
+                None => collectors.push((at, Collector::new(followed.len()))),
+                Some(earlier) => {
+                    comparisons.push((at, Comparison::new(&earlier, followed.len()), earlier))
+                }
+            }
+        }
         while rows.step()? == Step::Row {
             count += 1;
             let (mut row, mut key) = (0, 0);
@@ -218,14 +221,14 @@ impl TableDigest {
                     key = xxh3_64_with_seed(&value.to_le_bytes(), key);
                 }
             }
-            for (at, collector, searches) in &mut scans {
-                let Some(value) = hash(rows.column(*at)) else {
-                    continue;
-                };
-                collector.add((key, value));
-                if let Some([by_row, by_value]) = searches {
-                    by_row.add(key);
-                    by_value.add(value);
+            for (at, collector) in &mut collectors {
+                if let Some(value) = hash(rows.column(*at)) {
+                    collector.add((key, value));
+                }
+            }
+            for (at, comparison, _) in &mut comparisons {
+                if let Some(value) = hash(rows.column(*at)) {
+                    comparison.add((key, value));
                 }
             }
             // Cap the sample: the stride alone does not bound it if the table has grown or has many equal rows.
@@ -234,13 +237,14 @@ impl TableDigest {
             }
         }
         sample.sort_unstable();
-        for (at, collector, searches) in scans {
-            let (column, found) = (&mut columns[at], collector.finish());
-            if let (Some(earlier), Some([by_row, by_value])) = (&column.references, searches) {
-                column.missing = by_row.missing;
-                column.replaced = column.count_replaced(connection, [earlier, &found], by_value)?;
-            }
-            column.references = Some(found);
+        for (at, collector) in collectors {
+            columns[at].references = Some(collector.finish());
+        }
+        for (at, comparison, earlier) in comparisons {
+            let (missing, found, values) = comparison.finish();
+            columns[at].missing = missing;
+            columns[at].replaced =
+                columns[at].count_replaced(connection, [&earlier, &found], values)?;
         }
         Ok(Self {
             count,
@@ -284,10 +288,12 @@ impl TableDigest {
     /// of those that were kept. Rows that were deleted and copied back (`were_deleted`) may have new keys.
     pub(super) fn cleared_in(&self, now: &Self, were_deleted: bool) -> Option<(&str, u64, u64)> {
         let is_within = self.is_within(now);
-        let is_rekeyed =
-            |(had, has): (&Column, &Column)| had.is_identifying && had.checksum != has.checksum;
-        let has_new_keys =
-            were_deleted || (now.count == self.count && self.pairs(now).any(is_rekeyed));
+        let mut changed = self
+            .pairs(now)
+            .filter(|(had, has)| had.checksum != has.checksum)
+            .peekable();
+        let is_rekeyed = changed.peek().is_some() && changed.all(|(had, _)| had.is_identifying);
+        let has_new_keys = were_deleted || (now.count == self.count && is_rekeyed);
         let keys = self.pairs(now).filter(|(had, _)| had.cleared.is_some());
         let mut counts = keys.map(|(had, has)| {
             let is_copy = has_new_keys && (is_within || had.checksum == has.checksum);

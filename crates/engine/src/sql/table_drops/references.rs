@@ -13,9 +13,9 @@ type Reference = (u64, u64);
 #[derive(Clone, Debug)]
 pub(super) struct References {
     /// The sorted hashes of the keys of the rows that have one.
-    pub(super) rows: Arc<[u64]>,
+    rows: Arc<[u64]>,
     /// The sorted hashes of their values.
-    pub(super) values: Arc<[u64]>,
+    values: Arc<[u64]>,
 }
 
 impl References {
@@ -71,6 +71,45 @@ impl Collector {
     }
 }
 
+/// Compares a column with its earlier [`References`] during a later scan.
+pub(super) struct Comparison {
+    rows: Search,
+    /// The references that were found, and the search for the earlier values among them: in all rows, and in the earlier rows.
+    values: [(Collector, Search); 2],
+}
+
+impl Comparison {
+    /// `columns` is the number of the table's columns that are followed.
+    pub(super) fn new(earlier: &References, columns: usize) -> Self {
+        let values = |_| {
+            (
+                Collector::new(columns),
+                Search::new(Arc::clone(&earlier.values)),
+            )
+        };
+        Self {
+            rows: Search::new(Arc::clone(&earlier.rows)),
+            values: std::array::from_fn(values),
+        }
+    }
+
+    pub(super) fn add(&mut self, (key, value): Reference) {
+        let is_earlier = self.rows.add(key);
+        for (found, search) in &mut self.values[..=usize::from(is_earlier)] {
+            found.add((key, value));
+            search.add(value);
+        }
+    }
+
+    /// Returns the number of earlier rows that were not found, the present references, and the search for the earlier values.
+    /// If all those rows were found, other rows are left out, so that they cannot stand in for them.
+    pub(super) fn finish(self) -> (u64, References, Search) {
+        let [all, earlier] = self.values;
+        let (found, search) = if self.rows.missing == 0 { earlier } else { all };
+        (self.rows.missing, found.finish(), search)
+    }
+}
+
 /// Looks for sorted hashes in a later scan. Each must be found as often as it is wanted.
 pub(super) struct Search {
     wanted: Arc<[u64]>,
@@ -80,7 +119,7 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn new(wanted: Arc<[u64]>) -> Self {
+    fn new(wanted: Arc<[u64]>) -> Self {
         Self {
             found: vec![0; wanted.len()],
             missing: wanted.len() as u64,
@@ -88,22 +127,21 @@ impl Search {
         }
     }
 
-    pub(super) fn add(&mut self, hash: u64) {
+    /// Returns whether the hash was still missing.
+    fn add(&mut self, hash: u64) -> bool {
         let first = self.wanted.partition_point(|it| *it < hash);
         if let Some(found) = self.found.get_mut(first)
             && self.wanted.get(first + *found as usize) == Some(&hash)
         {
             *found += 1;
             self.missing -= 1;
+            return true;
         }
+        false
     }
 
     /// Takes every occurrence of this hash for found.
     pub(super) fn add_all(&mut self, hash: u64) {
-        let mut missing = u64::MAX;
-        while self.missing < missing {
-            missing = self.missing;
-            self.add(hash);
-        }
+        while self.add(hash) {}
     }
 }
