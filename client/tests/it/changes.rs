@@ -178,7 +178,7 @@ async fn only_the_first_connection_is_given_up() {
             .build()
             .unwrap()
     };
-    let hasty = within(Duration::from_millis(20), dead_url().await);
+    let hasty = within(Duration::from_millis(20), dead_url());
     let refused = open(&hasty).await.unwrap_err();
     assert_eq!(refused.kind(), Some(FailureKind::Unavailable));
 

@@ -197,7 +197,7 @@ async fn silence_until_the_deadline_is_unknown_for_a_query_and_failed_for_a_ques
 
 #[tokio::test]
 async fn refused_connection_is_failed_never_unknown() {
-    let client = quick(Client::builder(dead_url().await))
+    let client = quick(Client::builder(dead_url()))
         .deadline(Duration::from_millis(200))
         .build()
         .unwrap();
@@ -234,7 +234,7 @@ async fn program_that_wakes_too_late_makes_no_try_that_could_only_end_in_doubt()
 #[tokio::test]
 async fn next_node_is_asked_when_the_first_cannot_be_reached_and_is_kept() {
     let server = MockServer::start([fine(), fine()]).await;
-    let client = quick(Client::builder(dead_url().await))
+    let client = quick(Client::builder(dead_url()))
         .url(server.url())
         .build()
         .unwrap();

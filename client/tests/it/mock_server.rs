@@ -281,9 +281,11 @@ pub(crate) async fn silent_server() -> (TcpListener, String) {
 }
 
 /// URL of a closed port.
-pub(crate) async fn dead_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+pub(crate) fn dead_url() -> String {
+    // The port stays bound, or the server of another test could get it.
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    format!("http://{}", socket.local_addr().unwrap())
 }
 
 async fn serve(

@@ -142,7 +142,7 @@ async fn addresses_that_lead_nowhere_or_to_others_get_no_token_and_cost_no_reque
     given.set_map(map(&[
         (1, &given.url()),
         (2, &silent_url),
-        (3, &dead_url().await),
+        (3, &dead_url()),
         (4, "ftp://nonsense"),
         (5, &stranger.url()),
         (6, &other.url()),

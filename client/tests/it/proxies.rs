@@ -23,7 +23,7 @@ async fn requests_discovery_and_links_stay_below_the_prefix() {
     client.database("s").exec("SELECT 1").await.unwrap();
 
     let node = Client::builder(&url).build_for_node(WAIT).unwrap();
-    let inner = format!("{}/tidemark/v1", dead_url().await);
+    let inner = format!("{}/tidemark/v1", dead_url());
     let (link, null) = (format!("{inner}/uploads/a"), "/dev/null");
     let file = std::fs::File::open(null).unwrap();
     node.upload(&link, file, 0, |_| ()).await.unwrap();

@@ -33,9 +33,11 @@ async fn follower(leader: &str) -> String {
 }
 
 /// The base URL of a closed port.
-async fn dead_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+fn dead_url() -> String {
+    // The port stays bound, or the server of another test could get it.
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    format!("http://{}", socket.local_addr().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,10 +53,10 @@ async fn leader_is_found_through_a_node_that_does_not_lead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listed_nodes_are_tried_until_one_leads() {
     let mut world = World::without_replica().await;
-    let (leader, dead) = (world.source.url(), dead_url().await);
+    let (leader, dead) = (world.source.url(), dead_url());
     // This follower still names a dead leader.
     let mistaken = follower(&dead).await;
-    world.upstreams = vec![dead_url().await, mistaken, leader.clone()];
+    world.upstreams = vec![dead_url(), mistaken, leader.clone()];
     world.start().await;
     world.caught_up(DB).await;
     assert_eq!(

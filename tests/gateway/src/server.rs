@@ -220,9 +220,11 @@ impl<A: Apis> Server<A> {
 }
 
 /// Returns the URL of a closed port.
-pub async fn dead_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+pub fn dead_url() -> String {
+    // The port stays bound, or the server of another test could get it.
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    format!("http://{}", socket.local_addr().unwrap())
 }
 
 /// Awaits `work`, and panics after `WAIT_MAX`.

@@ -126,7 +126,7 @@ async fn map_is_drawn_by_the_node_that_leads_or_else_here() {
     assert_eq!(map["nodes"][0]["region"], "WEUR");
     assert_eq!(map["commits"], 41);
 
-    let alone = Server::replica_of(&dead_url().await).await;
+    let alone = Server::replica_of(&dead_url()).await;
     let got = alone.get(MAP).await;
     assert_eq!(
         got.header("tidemark-served-by"),

@@ -241,7 +241,7 @@ async fn nodes_that_believe_in_each_other_stop_after_one_hop() {
 
 #[tokio::test]
 async fn primary_that_cannot_be_reached_is_unavailable() {
-    let replica = Server::replica_of(&dead_url().await).await;
+    let replica = Server::replica_of(&dead_url()).await;
     replica.node.script([Reply::Forward]);
     let got = replica.query(INSERT).await;
     got.failure(503, 7905, "unavailable");
@@ -254,7 +254,7 @@ async fn primary_that_cannot_be_reached_is_unavailable() {
     got.failure(503, 7905, "unavailable");
     assert_eq!(got.header("retry-after"), Some("1"));
 
-    let follower = follower_of(&dead_url().await).await;
+    let follower = follower_of(&dead_url()).await;
     follower
         .node
         .script(std::iter::repeat_n(Reply::Forward, 100));
@@ -427,7 +427,7 @@ async fn databases_are_the_primarys_business() {
 #[tokio::test]
 async fn catalogue_is_looked_up_here_when_the_primary_is_gone() {
     for base in [
-        dead_url().await,
+        dead_url(),
         upstream(|stream, _| async { drop(stream) }).await,
     ] {
         let replica = Server::replica_of(&base).await;
@@ -513,7 +513,7 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
     let done = || Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     let deposed = Server::leading().await;
     deposed.node.script([not_leading()]);
-    for old in [dead_url().await, deposed.base.clone()] {
+    for old in [dead_url(), deposed.base.clone()] {
         let successor = Server::leading().await;
         successor.node.script([done()]);
         let follower = follower_of(&old).await;
@@ -539,7 +539,7 @@ async fn what_a_dead_or_deposed_leader_did_not_do_is_done_by_its_successor() {
 
 #[tokio::test]
 async fn follower_that_is_elected_does_itself_what_it_had_passed_on() {
-    let follower = Server::replica_of(&dead_url().await).await;
+    let follower = Server::replica_of(&dead_url()).await;
     follower.node.set_election_wait(Duration::from_secs(2));
     let answer = Reply::Answer(Bytes::from(r#"[{"results":[]}]"#));
     follower.node.script([Reply::Forward, answer]);
@@ -720,7 +720,7 @@ async fn leader_that_speaks_of_an_outage_is_believed() {
 /// Two nodes that each take the other for the leader must not forward in a loop.
 #[tokio::test]
 async fn search_for_a_leader_ends_and_never_goes_in_circles() {
-    let one = follower_of(&dead_url().await).await;
+    let one = follower_of(&dead_url()).await;
     let other = follower_of(&one.base).await;
     one.node.follow(Some(other.base.clone()));
     for server in [&one, &other] {
