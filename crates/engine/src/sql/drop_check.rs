@@ -115,8 +115,8 @@ impl Sql {
         }
         let message = format!(
             "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF on the same \
-             connection, before the transaction begins. If they should go, delete or change them before the drop, or run \
-             `tidemark db edit DATABASE --drop-protection false`"
+             connection, before the transaction begins. If they should go or get other references, make that change before \
+             the drop, or run `tidemark db edit DATABASE --drop-protection false`"
         );
         let code = Code(Code::CONSTRAINT_FOREIGNKEY);
         Err(error_with_code(message, code, statement))

@@ -108,13 +108,15 @@ impl DropEffects {
         connection: &Connection,
         watched: BeforeStatement,
     ) -> Result<(), Code> {
+        let mut affected = Vec::from_iter(watched.tables.iter().map(|(name, _)| name.clone()));
         match watched.step {
             Step::Drop(dropped) => {
                 self.discard_loss(&dropped);
                 self.related.retain(|(table, _)| *table != dropped);
+                affected.push(dropped.clone());
                 for (table, before) in watched.tables {
                     if let Some(now) = before.read_again(connection, &table)? {
-                        self.note_loss(&table, &dropped, before, &now);
+                        self.note_loss(&table, &dropped, [before, now], &affected);
                     }
                     self.related.push((table, dropped.clone()));
                 }
@@ -134,7 +136,7 @@ impl DropEffects {
                             before,
                         });
                     } else if copy.replaces {
-                        self.note_loss(&table, &dropped, before, &now);
+                        self.note_loss(&table, &dropped, [before, now], &affected);
                     }
                 }
                 for loss in &mut self.losses {
@@ -158,7 +160,15 @@ impl DropEffects {
                     loss.before.rename_column(&from, &to);
                 }
             }
-            Step::Savepoint(_) | Step::Release(_) | Step::RollBackTo(_) | Step::Other => {}
+            // Cleared references are given up with their column, unless a statement may have copied them to use them later.
+            Step::DropColumn(table) if self.loss_of(&table).is_some_and(|it| !it.was_read) => {
+                self.resolve_losses(connection, None)?;
+            }
+            Step::DropColumn(_)
+            | Step::Savepoint(_)
+            | Step::Release(_)
+            | Step::RollBackTo(_)
+            | Step::Other => {}
         }
         Ok(())
     }
@@ -178,19 +188,20 @@ impl DropEffects {
         self.losses.retain(|it| it.table != table || it.was_read);
     }
 
+    /// Records what a statement has taken from `table`. `affected` has all tables whose rows it may have deleted.
     fn note_loss(
         &mut self,
         table: &str,
         dropped: &str,
-        mut before: TableDigest,
-        now: &TableDigest,
+        [mut before, now]: [TableDigest; 2],
+        affected: &[String],
     ) {
         let has_lost_rows = now.count < before.count;
         if let Some(loss) = self.losses.iter_mut().find(|it| it.table == table) {
             loss.has_lost_rows |= has_lost_rows;
-            loss.before.note_cleared(now);
-        } else if has_lost_rows || before.cleared_in(now, false).is_some() {
-            before.note_cleared(now);
+            loss.before.note_cleared(&now, affected);
+        } else if has_lost_rows || before.cleared_in(&now, false).is_some() {
+            before.note_cleared(&now, affected);
             self.losses.push(LostRows {
                 table: table.to_owned(),
                 dropped: dropped.to_owned(),

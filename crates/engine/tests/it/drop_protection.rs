@@ -224,10 +224,38 @@ fn rows_with_and_without_references_may_come_back_under_new_keys() {
 
 #[test]
 fn a_parent_and_the_column_that_refers_to_it_may_go_together() {
+    const MARKS: &str = "DROP TABLE post; CREATE TABLE mark (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE SET NULL);
+        INSERT INTO mark VALUES (1, 1);";
+    for added in ["note", "hall REFERENCES hall"] {
+        let mut node = rooms(true);
+        node.commit(MARKS);
+        node.commit(&format!(
+            "DROP TABLE room; ALTER TABLE mark DROP room; CREATE TABLE hall (id INTEGER PRIMARY KEY); ALTER TABLE mark ADD {added};"
+        ));
+    }
+    // This saves the references only after they were cleared.
+    let mut node = rooms(true);
+    node.commit(MARKS);
+    let error = node.refused(&format!(
+        "{REBUILD} CREATE TABLE kept AS SELECT * FROM mark; ALTER TABLE mark DROP room; ALTER TABLE mark ADD room REFERENCES room;
+         UPDATE mark SET room = (SELECT room FROM kept WHERE kept.id = mark.id);"
+    ));
+    assert!(error.contains("clears references"), "{error}");
+}
+
+#[test]
+fn a_backfill_hides_no_cleared_reference_beside_deleted_rows() {
     let mut node = rooms(true);
     node.commit(
-        "DROP TABLE post; CREATE TABLE mark (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE SET NULL);
-         INSERT INTO mark VALUES (1, 1);",
+        "DROP TABLE post;
+         CREATE TABLE post (id INTEGER PRIMARY KEY, room REFERENCES room ON DELETE CASCADE, moved_from REFERENCES room ON DELETE SET NULL, v);
+         INSERT INTO post VALUES (1, 1, 1, 'x'), (2, NULL, 2, 'y'), (3, NULL, 1, 'z');",
     );
-    node.commit("DROP TABLE room; ALTER TABLE mark DROP room; ALTER TABLE mark ADD note;");
+    let error = node.refused(&format!(
+        "{SAVE}{REBUILD} UPDATE post SET moved_from = 1; INSERT OR IGNORE INTO post SELECT * FROM kept;"
+    ));
+    assert!(error.contains(r#""post"."moved_from""#), "{error}");
+    node.commit(&format!(
+        "{SAVE}{REBUILD} REPLACE INTO post SELECT * FROM kept;"
+    ));
 }

@@ -261,11 +261,14 @@ impl TableDigest {
         }
     }
 
-    /// Notes the columns in which a drop has just cleared references, and deleted no row.
-    pub(super) fn note_cleared(&mut self, now: &Self) {
-        for had in self.columns.iter_mut().filter(|_| now.count == self.count) {
+    /// Notes the columns in which a drop has just cleared references. If it has also deleted rows, the counts cannot tell, so every
+    /// column that has lost references to one of the `affected` tables is noted.
+    pub(super) fn note_cleared(&mut self, now: &Self, affected: &[String]) {
+        for had in &mut self.columns {
             let has = now.columns.iter().find(|it| it.name == had.name);
-            had.was_cleared |= has.is_some_and(|it| it.filled < had.filled);
+            let is_exposed = now.count == self.count
+                || had.parent.as_ref().is_some_and(|it| affected.contains(it));
+            had.was_cleared |= is_exposed && has.is_some_and(|it| it.filled < had.filled);
         }
     }
 

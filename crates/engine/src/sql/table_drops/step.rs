@@ -18,6 +18,8 @@ pub(in crate::sql) enum Step {
         from: String,
         to: String,
     },
+    /// An `ALTER TABLE` that drops a column of this table.
+    DropColumn(String),
     Savepoint(String),
     Release(String),
     RollBackTo(String),
@@ -77,6 +79,7 @@ impl Step {
                 from: from.to_owned(),
                 to: to.to_owned(),
             },
+            ["alter", "table", table, "drop", ..] => Self::DropColumn(table.to_owned()),
             ["insert" | "replace", "into", table, ..]
             | ["insert", "or", _, "into", table, ..]
             | ["update", "or", _, table, ..]
