@@ -411,6 +411,22 @@ impl BackupStore {
         }
     }
 
+    /// Whether an object that [`BackupStore::create`] has made still exists.
+    pub(super) async fn has(&self, name: &str) -> Result<bool, BackupError> {
+        let (store, name) = self.store_of(name);
+        let path = match &store.keys {
+            Some(keys) => store.path(&format!("{name}.{}", keys.name())),
+            None => store.path(name),
+        };
+        let look = async {
+            match store.client.head(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(false),
+                found => found.map(|_| true),
+            }
+        };
+        store.with_timeout("read", name, look).await
+    }
+
     /// The content of an object, by the name that [`BackupStore::list`] has for it.
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes, BackupError> {
         let (store, name) = self.store_of(name);

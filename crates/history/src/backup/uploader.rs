@@ -7,7 +7,8 @@
 //!    bytes that the local files could lose in a power failure.
 //! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]). Their time dates the backup, so an idle
 //!    voter sends an empty list now and then.
-//! 4. When the voter stops, the uploader sends the new bytes at once ([`super::finish`]).
+//! 4. Each minute it checks that the last pass's list of all positions is still in each store. If not, it begins anew.
+//! 5. When the voter stops, the uploader sends the new bytes at once ([`super::finish`]).
 //!
 //! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
 
@@ -41,6 +42,8 @@ use crate::archive::{Archive, ErasedSet, HistoryError, SyncedFiles};
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
 /// The time between two `ends` objects in a store that gets no writes. Each costs a request, and another one in a restore.
 const DATE_EVERY: Duration = Duration::from_secs(60);
+/// The time between two checks that nobody has emptied a store.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// The time between two passes, which compare all local files with the store.
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
@@ -61,6 +64,8 @@ pub(super) enum TaskError {
     Store(#[from] BackupError),
     #[error(transparent)]
     History(#[from] HistoryError),
+    #[error("the object '{0}' is gone, so the store may have been emptied")]
+    Emptied(String),
 }
 
 /// Uploads the history. It returns only if no further upload is possible.
@@ -81,7 +86,7 @@ pub(crate) async fn run(databases: Arc<dyn Databases>, archive: Arc<Archive>, st
                 tracing::error!(error = why, "the backup has stopped");
                 return;
             }
-            TaskError::Store(_) | TaskError::History(_) => {
+            TaskError::Store(_) | TaskError::History(_) | TaskError::Emptied(_) => {
                 tracing::warn!(error = why, "the backup begins anew");
                 back_off(BACKOFF_MAX, &status.stopping).await;
             }
@@ -117,6 +122,8 @@ pub(super) struct Uploader {
     batches: u64,
     /// Counts the rounds that uploaded an `ends` object.
     rounds: u64,
+    /// The `ends` objects of the last pass, one for each store. They stay until the next pass.
+    ends_of_pass: Vec<String>,
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     last_round: Instant,
@@ -154,6 +161,7 @@ impl Uploader {
         store: &BackupStore,
     ) -> Result<Self, TaskError> {
         let name = archive.backup_name().await?;
+        tracing::info!(%store, folder = name, "this voter's backup");
         let began_ms = archive.now_ms();
         let [a, b, c, d, ..] = archive.random_bytes();
         let unique = u32::from_be_bytes([a, b, c, d]);
@@ -175,6 +183,7 @@ impl Uploader {
             run: format!("{began_ms:016x}-{unique:08x}"),
             batches: 0,
             rounds: 0,
+            ends_of_pass: Vec::new(),
             batch_bytes: 0,
             last_round: Instant::now(),
             last_dated: Instant::now(),
@@ -199,13 +208,28 @@ impl Uploader {
         retry.end();
         loop {
             self.run_full_pass().await?;
-            let passed = Instant::now();
+            let (passed, mut checked) = (Instant::now(), Instant::now());
             let is_erased = self.archive.backup_erasure().await? >= self.erased.number;
             while passed.elapsed() < self.next_pass_delay(is_erased) {
                 self.wait_for_round().await;
                 self.upload_changes().await?;
+                if checked.elapsed() >= CHECK_EVERY {
+                    self.check_not_emptied().await?;
+                    checked = Instant::now();
+                }
             }
         }
+    }
+
+    /// Fails if a store has lost what the last pass uploaded. Further uploads would succeed there, but be of no use.
+    pub(super) async fn check_not_emptied(&self) -> Result<(), TaskError> {
+        for name in &self.ends_of_pass {
+            // If the store fails, the next upload reports that.
+            if let Ok(false) = self.store.has(name).await {
+                return Err(TaskError::Emptied(name.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Waits for the time between two rounds. The voter's stop ends one such wait early.
@@ -416,7 +440,10 @@ impl Uploader {
             self.coverage = coverage;
         }
         self.send("", own).await?;
-        self.send_ends(ends, is_complete && is_date_due).await?;
+        let sent = self.send_ends(ends, is_complete && is_date_due).await?;
+        if all {
+            self.ends_of_pass = sent;
+        }
         if is_complete {
             if self.left_out.is_empty() {
                 self.archive.save_upload_progress(now_ms).await?;
@@ -492,14 +519,20 @@ impl Uploader {
 
     /// Uploads the histories' last positions. The main store gets all of them, so a restore detects if another store lags. A
     /// jurisdiction's store gets those of its databases, because it can be read alone. With `even_empty`, every store gets an object.
-    async fn send_ends(&mut self, ends: Ends, even_empty: bool) -> Result<(), BackupError> {
+    /// Returns the names of the objects.
+    async fn send_ends(
+        &mut self,
+        ends: Ends,
+        even_empty: bool,
+    ) -> Result<Vec<String>, BackupError> {
         if even_empty {
             self.last_dated = self.last_round;
         } else if ends.positions.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let name = ends::name(&self.run, self.rounds, &ends);
         self.rounds += 1;
+        let mut names = Vec::new();
         for jurisdiction in self.store.jurisdictions.keys() {
             let prefix = name_prefix(Some(jurisdiction));
             let is_there = |it: &Option<String>| it.as_ref() == Some(&prefix);
@@ -507,11 +540,14 @@ impl Uploader {
             own.positions
                 .retain(|database, _| self.name_prefixes.get(database).is_some_and(is_there));
             if even_empty || !own.positions.is_empty() {
-                self.create(&format!("{prefix}{name}"), own.encode().into())
-                    .await?;
+                let name = format!("{prefix}{name}");
+                self.create(&name, own.encode().into()).await?;
+                names.push(name);
             }
         }
-        self.create(&name, ends.encode().into()).await
+        self.create(&name, ends.encode().into()).await?;
+        names.push(name);
+        Ok(names)
     }
 
     fn next_batch(&self) -> String {

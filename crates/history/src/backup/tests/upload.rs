@@ -166,6 +166,33 @@ async fn backup_whose_first_upload_is_unfinished_does_not_pass_for_whole() {
     assert_backup_matches(&sound.within(&new), &voter, &here).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn store_that_was_emptied_is_noticed_and_filled_again() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let orders = voter.create(None).await;
+    voter.write(&orders, TABLE).await;
+    let store = sound(&Arc::new(InMemory::new()), Some("a"));
+    let backup = store.within(&voter.archive.backup_name().await.unwrap());
+    for _ in 0..2 {
+        let uploader = Uploader::new(voter.clone(), Arc::clone(&voter.archive), &store);
+        let mut uploader = uploader.await.unwrap();
+        for _pass in 0..2 {
+            uploader.run_full_pass().await.unwrap();
+            uploader.check_not_emptied().await.unwrap();
+        }
+        assert_backup_matches(&backup, &voter, &home.path().join("archive")).await;
+
+        let objects = backup.list().await.unwrap().into_iter();
+        backup
+            .remove(&Vec::from_iter(objects.map(|(name, _)| name)))
+            .await;
+        voter.write(&orders, INSERT).await;
+        uploader.upload_changes().await.unwrap();
+        uploader.check_not_emptied().await.unwrap_err();
+    }
+}
+
 /// Store requests cost money, and an operator may have ten thousand databases but write to only ten.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
