@@ -53,6 +53,8 @@ pub use config::{
 };
 pub use databases::DatabasesError;
 pub use error::{MembershipError, PrimaryError};
-pub use recovered_cell::{begin_restore, end_restore, inherit_history, restore_is_unfinished};
+pub use recovered_cell::{
+    begin_restore, end_restore, inherit_history, note_erasures, restore_is_unfinished,
+};
 pub use rehearsal::{is_rehearsal, mark_rehearsal};
 pub use voter::Primary;

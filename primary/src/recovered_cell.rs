@@ -1,13 +1,14 @@
 //! Starts a new cell from the restored databases of a lost one.
 //!
-//! `tidemark recover` fills a new node's directory between [`begin_restore`] and [`end_restore`]. It leaves two files:
+//! `tidemark recover` fills a new node's directory between [`begin_restore`] and [`end_restore`]. It leaves these files:
 //!
 //! - `restored` lists the databases and their new positions. It is empty until the restore is complete.
 //! - `restored-ends` has their old positions, by which nodes recognise the bookmarks of lost writes. It is made durable first.
+//! - `restored-erasures` has the erasures that came after the restored catalogue, if there are any. It too is durable before `restored`.
 //!
 //! The node's first start creates a Raft log with itself as the only voter. It saves its own manifest last, so an interrupted start
-//! is repeated. Before it serves, it copies the old positions into the catalogue, rejoins the other cells if there are any, and
-//! removes both files. Other voters can then join.
+//! is repeated. Before it serves, it copies the old positions into the catalogue, repeats the erasures, rejoins the other cells if
+//! there are any, and removes the files. Other voters can then join.
 //!
 //! The old cell cannot write into the new one, even if one of its disks comes back:
 //!
@@ -20,6 +21,7 @@ use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
+use tidemark_catalogue::erasures::Record;
 use tidemark_catalogue::{Catalogue, settings};
 use tidemark_consensus::{ConsensusConfig, Disk, Manifest, ManifestFile, SEED_INDEX, seed_log};
 use tidemark_engine::{Database, Opened, Options, Owner, Rebuild, genesis_position};
@@ -35,6 +37,7 @@ use crate::error::{MembershipError, PrimaryError};
 
 pub(crate) const RESTORED_FILE: &str = "restored";
 pub(crate) const ENDS_FILE: &str = "restored-ends";
+pub(crate) const ERASURES_FILE: &str = "restored-erasures";
 /// The first terms of two cells are this far apart if their epochs differ by one.
 const TERMS_PER_EPOCH: u64 = 1000;
 
@@ -49,6 +52,23 @@ pub fn restore_is_unfinished(directory: &DiskPath) -> bool {
         .join(RESTORED_FILE)
         .size()
         .is_ok_and(|size| size == 0)
+}
+
+/// Notes erasures that the restored catalogue lacks, so that the new cell repeats them. Call it before [`end_restore`].
+pub fn note_erasures(directory: &DiskPath, records: &[Record]) -> io::Result<()> {
+    match records {
+        [] => Ok(()),
+        _ => directory
+            .join(ERASURES_FILE)
+            .replace(&serde_json::to_vec(records)?),
+    }
+}
+
+/// Reads what [`note_erasures`] has written, if the file exists.
+pub(crate) fn read_erasures(path: &DiskPath) -> Result<Option<Vec<Record>>, PrimaryError> {
+    let bytes = if_exists(path.read()).map_err(PrimaryError::Restored)?;
+    let records = bytes.map(|it| serde_json::from_slice(&it)).transpose();
+    records.map_err(|error| damaged(path, error))
 }
 
 /// Completes a restore. `old` has each restored database's position in the lost cell, including the catalogue's. Their files must
@@ -198,8 +218,10 @@ pub(crate) fn record_ends(old: Manifest, next: Epoch) -> Vec<Statement> {
 }
 
 fn decode(bytes: &[u8], path: &DiskPath) -> Result<Manifest, PrimaryError> {
-    Manifest::decode(bytes).map_err(|error| {
-        let text = format!("{}: {error}", path.display());
-        PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
-    })
+    Manifest::decode(bytes).map_err(|error| damaged(path, error))
+}
+
+fn damaged(path: &DiskPath, error: impl std::fmt::Display) -> PrimaryError {
+    let text = format!("{}: {error}", path.display());
+    PrimaryError::Restored(io::Error::new(io::ErrorKind::InvalidData, text))
 }

@@ -20,8 +20,8 @@ CREATE TABLE IF NOT EXISTS erasures(
   record TEXT NOT NULL
 ) STRICT";
 const INDEX: &str = "CREATE INDEX IF NOT EXISTS erasures_by_uuid ON erasures(uuid)";
-/// Selects the local ids and UUIDs of all erased databases. The table exists only after the first erasure.
-pub const ERASED_DATABASES: &str = "SELECT id, uuid FROM erasures";
+/// Selects the [`Record`]s of all erased databases, for [`records`]. The table exists only after the first erasure.
+pub const ALL_RECORDS: &str = "SELECT record FROM erasures";
 
 /// A cell's record of one local id of a database, as needed for erasure.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub fn mark(records: Vec<Record>, now_ms: u64) -> Vec<Statement> {
     let count = "INSERT OR REPLACE INTO settings(key, value) SELECT ?, coalesce(max(number), 0) FROM erasures";
     let mut statements = vec![statement(SCHEMA, []), statement(INDEX, [])];
     statements.extend(records.into_iter().map(|mut record| {
-        (record.state, record.erased_ms) = (State::Erased, Some(now_ms));
+        (record.state, record.erased_ms) = (State::Erased, record.erased_ms.or(Some(now_ms)));
         let json = serde_json::to_string(&record).expect("plain data");
         statement(insert, [text(record.id), text(record.uuid), text(json)])
     }));
@@ -112,9 +112,13 @@ fn parsed<T>(value: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<T, Fail
 pub async fn mentioning(tables: &dyn Tables, key: &str) -> Result<Vec<Record>, Failure> {
     let sql = "SELECT record FROM erasures WHERE instr(record, ?)";
     let rows = select(tables, statement(sql, [text(format!("\"{key}\""))])).await?;
-    rows.iter()
-        .map(|it| parsed(it, |json| serde_json::from_str(json).ok()))
-        .collect()
+    records(&rows)
+}
+
+/// Parses values of the column `record`.
+pub fn records(values: &[Value]) -> Result<Vec<Record>, Failure> {
+    let parse = |it| parsed(it, |json| serde_json::from_str(json).ok());
+    values.iter().map(parse).collect()
 }
 
 /// Returns the records of the erased databases that had this name.

@@ -35,9 +35,6 @@ const BLOCK_BYTES: usize = 8 << 20;
 const PREDATES_CELLS_WARNING: &str = "it is from before other cells joined. It makes a cluster of its own, which they cannot rejoin and \
      which must not run beside them";
 
-const ERASED_WARNING: &str = "it was erased after this state. With --accept-loss the new cell has it again, with all that the sources \
-     still have of it: run `tidemark db erase` again there";
-
 /// How to treat writes that a source has and that an earlier recovery discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbandonedWrites {
@@ -234,13 +231,17 @@ fn find_all(
         .map(|it| (it.id, cells::label(it)));
     let all =
         std::iter::once((LocalId::CATALOGUE, ("the catalogue".to_owned(), true))).chain(listed);
-    let (mut positions, mut lacking, mut erased) = (HashMap::new(), Vec::new(), Vec::new());
+    let (mut positions, mut lacking) = (HashMap::new(), Vec::new());
     let out = recovery.output;
     let moves = match remains.has_cells {
         true => Moves::read(remains).context("read the catalogue's record of moves")?,
         false => Moves::default(),
     };
     for (database, (name, is_needed)) in all {
+        if remains.is_erased(LocalId::first(moves.uuid_of(database)), &listing) {
+            writeln!(out, "{name}: left out, because it was erased later")?;
+            continue;
+        }
         let found = find(remains, database, (&catalogue, &moves), goal, target);
         let found = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
@@ -258,10 +259,6 @@ fn find_all(
         if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
             losses.push(PREDATES_CELLS_WARNING.to_owned());
         }
-        if remains.is_erased(LocalId::first(moves.uuid_of(database)), &listing) {
-            losses = vec![ERASED_WARNING.to_owned()];
-            erased.extend(is_needed.then(|| name.clone()));
-        }
         losses.retain(|_| is_needed);
         for loss in &losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
@@ -271,7 +268,12 @@ fn find_all(
             positions.insert(database, found.proved.position);
         }
     }
+    if let Some(Target { data, .. }) = target {
+        let noted = tidemark_primary::note_erasures(data, &remains.later_erasures(&listing));
+        noted.with_context(|| format!("write to '{}'", data.display()))?;
+    }
     let mut lost = remains.lost_histories(&listing, &catalogue)?;
+    lost.retain(|(database, _)| !remains.is_erased(*database, &listing));
     let mut gone = BTreeSet::new();
     for database in databases(remains)? {
         if catalogue.get(database).is_some() || remains.is_erased(database, &listing) {
@@ -322,17 +324,10 @@ fn find_all(
     limit
         .iter()
         .try_for_each(|limit| writeln!(out, "{limit}"))?;
-    let revived = match erased.is_empty() {
-        true => String::new(),
-        false => format!(
-            ". Accepting the loss brings back {}, which you must then erase again",
-            short_list(&erased)
-        ),
-    };
     ensure!(
         lacking.is_empty() || options.accept_loss,
         "writes to {} are missing, or may be, and nothing was written. Add sources that have them, or give them up with \
-         --accept-loss{revived}",
+         --accept-loss",
         short_list(&lacking)
     );
     if let Some(cell) = catalogue.cells().map(|cells| cells.own)
@@ -350,7 +345,7 @@ fn find_all(
         .any(|it| !remains.is_earlier(it) && it.ends_ms().is_some());
     let verdict = match (lacking.is_empty(), limit, is_known) {
         (false, ..) => format!(
-            "lacks writes to {}, or may, and has the rest{revived}",
+            "lacks writes to {}, or may, and has the rest",
             short_list(&lacking)
         ),
         (true, Some(_), false) => "has all that the sources have".to_owned(),

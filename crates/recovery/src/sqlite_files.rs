@@ -6,7 +6,7 @@
 
 use anyhow::{Context as _, ensure};
 use tidemark_catalogue::Catalogue;
-use tidemark_host::DiskPath;
+use tidemark_host::{DiskPath, timestamp};
 use tidemark_protocol::{Bookmark, DatabaseId, LocalId, Moment, Seq};
 
 use crate::losses::DOUBTFUL_TIME;
@@ -148,9 +148,27 @@ fn resolve(
     let database = database.with_context(|| match (&loss, names.earliest_time_hint()) {
         (Some(loss), _) => format!("no database '{name}' is known ({loss}): name it by its UUID"),
         (None, Some(earliest)) => format!("there was no database '{name}' then: {earliest}"),
-        (None, None) => format!("there was no database '{name}' then"),
+        (None, None) => explain_unknown(name, remains, names),
     })?;
     Ok((database, Vec::from_iter(loss)))
+}
+
+/// Says why the catalogue in `names` has no database of this name.
+fn explain_unknown(name: &str, remains: &SourceSet<'_>, names: &SearchResult<'_>) -> String {
+    let deleted = names.deletions.iter().filter(|it| {
+        it.entry.name == name && !remains.is_erased(LocalId::first(it.entry.uuid), names)
+    });
+    match deleted.max_by_key(|it| it.deleted_ms) {
+        Some(deletion) => format!(
+            "database '{name}' was deleted at {}: name it by its UUID, {}, or give an earlier time with --at",
+            timestamp(deletion.deleted_ms),
+            deletion.entry.uuid
+        ),
+        None if remains.has_erased(name) => format!(
+            "there was no database '{name}' then. One of that name was erased, so nothing can bring it back"
+        ),
+        None => format!("there was no database '{name}' then"),
+    }
 }
 
 /// The UUID under which the state of a bookmark is kept: a former one, if the database was undeleted since.

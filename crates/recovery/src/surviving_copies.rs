@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_catalogue::deletions::{Deletion, DeletionReader};
+use tidemark_catalogue::erasures::Record;
 use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
@@ -35,8 +36,8 @@ pub(crate) struct SourceSet<'s> {
     pub(super) last_epoch: Option<Epoch>,
     /// Whether any source shows that the cluster has several cells.
     pub(super) has_cells: bool,
-    /// The local ids and UUIDs that the newest catalogue of any source records as erased, even of a source that is left out.
-    erased: HashSet<LocalId>,
+    /// The erasures on record in the newest catalogue of any source of the cluster, even of one that is left out.
+    erased: Erasures,
     pub(crate) workspace: &'s Workspace,
 }
 
@@ -55,9 +56,12 @@ pub(crate) struct SearchResult<'s> {
     pub(super) changed: HashSet<LocalId>,
     /// Only set for the catalogue: its records of deleted databases, and of the copies that moves left behind.
     pub(super) deletions: Vec<Deletion>,
-    /// Only set for the catalogue: the local ids and UUIDs that it records as erased.
-    erased: HashSet<LocalId>,
+    /// Only set for the catalogue: its records of erasures.
+    erased: Erasures,
 }
+
+/// Records of erased databases, by local id. Each erased UUID has one under its first local id.
+type Erasures = BTreeMap<LocalId, Record>;
 
 impl<'s> SourceSet<'s> {
     /// Reads the catalogue of each source, and selects the sources of the cluster to recover.
@@ -66,7 +70,7 @@ impl<'s> SourceSet<'s> {
         options: &Options,
         workspace: &'s Workspace,
     ) -> anyhow::Result<Self> {
-        let mut erased: HashSet<LocalId> = HashSet::new();
+        let mut erased_in: BTreeMap<_, Erasures> = BTreeMap::new();
         for source in &mut *sources {
             for damage in source.log.iter().flat_map(|log| log.damage()) {
                 workspace.note(damage);
@@ -74,7 +78,10 @@ impl<'s> SourceSet<'s> {
             let (epoch, catalogue, at, links) = {
                 let alone = SourceSet::of(vec![&*source], workspace)?;
                 let (found, catalogue) = alone.catalogue(Goal::Newest)?;
-                erased.extend(&found.erased);
+                if let Some(catalogue) = &catalogue {
+                    let erased = erased_in.entry(catalogue.cluster().to_string());
+                    erased.or_default().extend(found.erased.clone());
+                }
                 let epoch = found.evidence.newest().map(|newest| newest.age.0);
                 let at = catalogue.as_ref().map(|_| found.proved.position);
                 (epoch, catalogue, at, forks::links(&alone.logs))
@@ -83,6 +90,8 @@ impl<'s> SourceSet<'s> {
             (source.catalogue_at, source.links) = (at, links);
         }
         let of_cluster = choose(sources, options)?;
+        let cluster = of_cluster.iter().find_map(|it| it.catalogue.as_ref());
+        let erased = cluster.and_then(|it| erased_in.remove(&it.cluster().to_string()));
         let has_cells = of_cluster
             .iter()
             .filter_map(|it| it.catalogue.as_ref())
@@ -134,7 +143,7 @@ impl<'s> SourceSet<'s> {
         Ok(Self {
             last_epoch,
             has_cells,
-            erased,
+            erased: erased.unwrap_or_default(),
             ..Self::of(chosen, workspace)?
         })
     }
@@ -166,7 +175,7 @@ impl<'s> SourceSet<'s> {
             epoch,
             last_epoch: epoch,
             has_cells: false,
-            erased: HashSet::new(),
+            erased: Erasures::new(),
             sources,
             logs,
             workspace,
@@ -180,7 +189,21 @@ impl<'s> SourceSet<'s> {
 
     /// Whether a source records the database as erased, or `listing` does, which is the catalogue's search result.
     pub(super) fn is_erased(&self, database: LocalId, listing: &SearchResult<'_>) -> bool {
-        self.erased.contains(&database) || listing.erased.contains(&database)
+        self.erased.contains_key(&database) || listing.erased.contains_key(&database)
+    }
+
+    /// Whether an erased database had this name.
+    pub(super) fn has_erased(&self, name: &str) -> bool {
+        self.erased.values().any(|it| it.name == name)
+    }
+
+    /// Returns the erasures that a source records, and the catalogue in `listing` does not.
+    pub(super) fn later_erasures(&self, listing: &SearchResult<'_>) -> Vec<Record> {
+        let later = self
+            .erased
+            .values()
+            .filter(|it| !listing.erased.contains_key(&it.id));
+        later.cloned().collect()
     }
 
     /// Rebuilds the catalogue and reads it. The catalogue is `None` if no state of it could be verified.
@@ -278,7 +301,7 @@ impl<'s> SourceSet<'s> {
                         evidence,
                         changed: HashSet::new(),
                         deletions: Vec::new(),
-                        erased: HashSet::new(),
+                        erased: Erasures::new(),
                     });
                 }
             }
@@ -361,7 +384,8 @@ fn read_catalogue(directory: &DiskPath, found: &mut SearchResult<'_>) -> anyhow:
         CatalogueReading::Whole(catalogue) => {
             found.changed =
                 uncatalogued::read_recent_changes(&opened.database, &catalogue, &control)?;
-            found.erased = uncatalogued::read_erased(&opened.database, &catalogue, &control)?;
+            let erased = uncatalogued::read_erased(&opened.database, &catalogue, &control)?;
+            found.erased = erased.into_iter().map(|it| (it.id, it)).collect();
             let deletions = DeletionReader::read(None, |statement, sink| {
                 opened.database.read(&[statement], &control, sink).map(drop)
             });

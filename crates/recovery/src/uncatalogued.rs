@@ -13,10 +13,11 @@
 
 use std::collections::HashSet;
 
-use tidemark_catalogue::{Catalogue, changes, erasures};
+use tidemark_catalogue::erasures::{self, Record};
+use tidemark_catalogue::{Catalogue, changes};
 use tidemark_engine::{Control, Database, genesis_position};
 use tidemark_history::is_history_marked_deleted;
-use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::render::{ResultSink, RowCollector};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{LocalId, Position, Seq, ValueRef};
 
@@ -128,18 +129,21 @@ pub(super) fn read_recent_changes(
     Ok(uuids.0)
 }
 
-/// Reads the local ids and UUIDs of the databases that the catalogue records as erased.
+/// Reads the catalogue's records of erased databases.
 pub(super) fn read_erased(
     file: &Database,
     catalogue: &Catalogue,
     control: &Control,
-) -> anyhow::Result<HashSet<LocalId>> {
-    let mut uuids = Uuids::default();
+) -> anyhow::Result<Vec<Record>> {
+    let mut found = RowCollector::default();
     if catalogue.erasures() > 0 {
-        let statement = without_params(erasures::ERASED_DATABASES);
-        file.read(&[statement], control, &mut uuids)?;
+        file.read(
+            &[without_params(erasures::ALL_RECORDS)],
+            control,
+            &mut found,
+        )?;
     }
-    Ok(uuids.0)
+    Ok(erasures::records(&found.rows.concat())?)
 }
 
 /// Collects the UUIDs in a query result.

@@ -15,10 +15,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tidemark_catalogue::databases;
 use tidemark_catalogue::erasures::{self, Record, State};
+use tidemark_catalogue::settings::{ORIGIN, remove_setting};
 use tidemark_host::Deadline;
 use tidemark_protocol::erasure::{Branches, Erasure, NamedDatabase};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Statement};
 use tokio::time::sleep;
 
 use self::family::Family;
@@ -190,6 +192,21 @@ impl Leader<'_> {
         let mut records = answers.await?.concat();
         records.extend(self.answer_erasure(message).await?);
         Ok(records)
+    }
+
+    /// Returns the statements with which a recovered cell deletes and marks the databases that were erased after its state.
+    pub(super) async fn repeat_erasures(
+        &self,
+        mut records: Vec<Record>,
+    ) -> Result<Vec<Statement>, Failure> {
+        let uuids = BTreeSet::from_iter(records.iter().map(|it| it.uuid));
+        // The records may come from another cell, which does not know this one's local ids.
+        let own = self.records_about(&uuids).await?;
+        records.extend(own.into_iter().filter(|it| uuids.contains(&it.uuid)));
+        let delete = |it: &Record| [databases::delete(it.id), remove_setting(ORIGIN, it.id)];
+        let mut statements = Vec::from_iter(records.iter().flat_map(delete));
+        statements.extend(erasures::mark(records, self.now_ms()));
+        Ok(statements)
     }
 
     /// Handles an erasure request in this cell.

@@ -16,7 +16,9 @@ use tidemark_protocol::{BookmarkKey, Epoch, Failure, LocalId, Seq, Statement, Te
 use super::{Leader, LeaderResources};
 use crate::error::PrimaryError;
 use crate::failures::not_leading;
-use crate::recovered_cell::{ENDS_FILE, RESTORED_FILE, read_epoch_ends, record_ends};
+use crate::recovered_cell::{
+    ENDS_FILE, ERASURES_FILE, RESTORED_FILE, read_epoch_ends, read_erasures, record_ends,
+};
 
 impl LeaderResources {
     /// Fails if this cell was recovered and has not rejoined, or was dropped from its cluster. Others may own its databases.
@@ -109,7 +111,7 @@ impl Leader<'_> {
         self.commit_to_catalogue(statements).await
     }
 
-    /// In a recovered cell, records where the old epochs ended, and that the members of the old cell have left.
+    /// In a recovered cell, records where the old epochs ended, the later erasures, and that the members of the old cell have left.
     async fn record_restore(&self) -> Result<(), PrimaryError> {
         let mark = self.config.directory.join(RESTORED_FILE);
         if !mark.try_exists().map_err(PrimaryError::Restored)? {
@@ -123,6 +125,13 @@ impl Leader<'_> {
             self.commit_to_catalogue(record_ends(old, next.epoch))
                 .await?;
             ends.remove_file().map_err(PrimaryError::Restored)?;
+        }
+        let erasures = self.config.directory.join(ERASURES_FILE);
+        if let Some(records) = read_erasures(&erasures)? {
+            let statements = self.repeat_erasures(records).await;
+            self.commit_to_catalogue(statements.map_err(PrimaryError::catalogue)?)
+                .await?;
+            erasures.remove_file().map_err(PrimaryError::Restored)?;
         }
         let catalogue = self.catalogue.get();
         if !catalogue.is_some_and(|known| self.membership.is_member_in(&known)) {

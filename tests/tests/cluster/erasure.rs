@@ -15,10 +15,14 @@ async fn post(api: &Api, path: &str, body: &'static str) {
     assert_eq!(reply.status, 200, "{path}: {}", reply.text);
 }
 
-/// Runs `tidemark recover`. Returns whether it succeeded, and all that it printed.
 async fn recover(words: &[&str]) -> (bool, String) {
+    run(&[&["recover"], words].concat()).await
+}
+
+/// Runs the program. Returns whether it succeeded, and all that it printed.
+async fn run(words: &[&str]) -> (bool, String) {
     let mut command = Command::new(node_program());
-    let ran = program::run(command.arg("recover").args(words), wait::SOON).await;
+    let ran = program::run(command.args(words), wait::SOON).await;
     let ran = ran.expect("run the program");
     (ran.success(), format!("{}{}", ran.out, ran.err))
 }
@@ -49,15 +53,50 @@ async fn recover_neither_offers_nor_writes_an_erased_database() {
     let (succeeded, report) = recover(&[&store, &data]).await;
     assert!(succeeded && !report.contains("--database"), "{report}");
 
-    let (succeeded, report) = recover(&[&store, &data, "--at", &before]).await;
-    let is_reported =
-        report.contains("tenant: MISSING: it was erased") && report.contains("brings back tenant");
-    assert!(!succeeded && is_reported, "{report}");
+    let directory = home.path().join("recovered");
+    let mut recovered = Node::new(
+        "recovered",
+        node_program().as_ref(),
+        &directory,
+        vec!["primary".to_owned()],
+    );
+    let target = recovered.data().display().to_string();
+    let (succeeded, report) = recover(&[&store, &data, "--at", &before, "--data", &target]).await;
+    assert!(succeeded && report.contains("tenant: left out"), "{report}");
+    recovered.start();
+    recovered.ready().await;
+    let api = recovered.api();
+    for (method, path) in [
+        (Method::GET, "tenant".to_owned()),
+        (Method::POST, format!("{uuid}/undelete")),
+    ] {
+        let reply = api.send(method, &Api::path(&path), &[], "").await;
+        assert!(
+            matches!(reply.expect("an answer").status, 400 | 404),
+            "{path}"
+        );
+    }
+    let status = [
+        "db",
+        "erase",
+        &uuid,
+        "--status",
+        "--wait",
+        "1m",
+        "--url",
+        &recovered.url(),
+    ];
+    let (succeeded, report) = run(&status).await;
+    assert!(succeeded && report.contains("nothing is left"), "{report}");
+    api.create("tenant").await;
+    recovered.stop().await;
 
     let found = home.path().join("found").display().to_string();
-    let (succeeded, report) =
-        recover(&[&store, &data, "--database", &uuid, "--data", &found]).await;
-    assert!(!succeeded && report.contains("was erased"), "{report}");
+    for database in [&uuid, "tenant"] {
+        let (succeeded, report) =
+            recover(&[&store, &data, "--database", database, "--data", &found]).await;
+        assert!(!succeeded && report.contains("was erased"), "{report}");
+    }
 
     // The backup alone has the data, and no record of the erasure. This would also fail if the refusal had left a file.
     let (succeeded, report) = recover(&[&store, "--database", &uuid, "--data", &found]).await;
