@@ -94,4 +94,7 @@ pub struct Remains {
     pub node: String,
     /// A human-readable sentence for each place that still has data. Empty if the node and its backup have none.
     pub places: Vec<String>,
+    /// The folder and the store of this voter's own backup, in the words that another voter's `places` use for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }

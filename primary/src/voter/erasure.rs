@@ -11,6 +11,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use tidemark_catalogue::erasures;
 use tidemark_history::Databases as _;
+use tidemark_history::backup::BackupStore;
 use tidemark_host::data_directory::ARCHIVE;
 use tidemark_protocol::erasure::{Erasure, Remains};
 use tidemark_protocol::{Failure, LocalId, with_causes};
@@ -94,6 +95,11 @@ impl Primary {
     /// Lists what this voter and its backup still have of erased databases.
     pub(super) async fn remains(&self, erasure: &Erasure) -> Result<Remains, Failure> {
         let (mut remains, ids) = (Remains::default(), &erasure.local_ids);
+        let named =
+            |backup: &str, store: &BackupStore| format!("backup {backup} in '{}'", store.address());
+        if let (Some(archive), Some(store)) = (&self.history.archive, &self.config.backup) {
+            remains.backup = Some(named(&archive.backup_name().await.map_err(failed)?, store));
+        }
         let Some(number) = erasures::newest_number(&*self.catalogue, ids).await? else {
             remains
                 .places
@@ -141,16 +147,17 @@ impl Primary {
             ));
             return Ok(remains);
         }
-        let own = archive.backup_name().await.map_err(failed)?;
         let backups = store.backups_with(ids, erasure.created_ms..=erasure.deleted_ms);
         for backup in backups.await.map_err(failed)? {
-            places.push(match backup == own {
+            let backup = named(&backup, store);
+            places.push(match remains.backup.as_ref() == Some(&backup) {
                 true => {
                     archive.erase_backup_again().await.map_err(failed)?;
                     format!("Its backup in {address} has the history again, which it now removes.")
                 }
                 false => format!(
-                    "The backup {backup} of another voter in {address} may have the history. If that voter has left the cluster, remove that folder."
+                    "The {backup} is another voter's, and may have the history. If that voter has left the cluster, remove that folder. A voter has \
+                     the name of its folder in the file 'copy' of its history."
                 ),
             });
         }

@@ -171,31 +171,31 @@ impl Databases {
             };
             let ask = async |node: &Node| {
                 let request = async |client: &NodeClient| client.remove_remains(erasure).await;
-                let places = match timeout(
+                let answer = timeout(
                     RESPONSE_TIMEOUT,
                     all.ask(node, request, |it: &Remains| &it.node),
-                )
-                .await
-                {
-                    Ok(Ok(remains)) => remains.places,
-                    Ok(Err(error)) => {
-                        no_response(node, format!("It could not be asked: {error:#}"))
-                    }
-                    Err(_) => no_response(
-                        node,
-                        format!("It did not answer within {RESPONSE_TIMEOUT:?}"),
-                    ),
+                );
+                let text = match answer.await {
+                    Ok(Ok(remains)) => return (remains.places, remains.backup),
+                    Ok(Err(error)) => format!("It could not be asked: {error:#}"),
+                    Err(_) => format!("It did not answer within {RESPONSE_TIMEOUT:?}"),
                 };
-                Vec::from_iter(places.iter().map(|place| format!("{node}: {place}")))
+                (no_response(node, text), None)
             };
             let mut nodes = [all.nodes(), absent.clone()].concat();
             pending.retain(|known| nodes.iter().all(|node| node.id != known.id));
             nodes.append(&mut pending);
             asked.extend(nodes.iter().map(|node| node.id.clone()));
-            let places = join_all(nodes.iter().map(ask)).await;
-            let answers = nodes.iter().zip(&places);
-            pending.extend(answers.filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
-            let mut left = places.concat();
+            let (places, backups): (Vec<_>, Vec<_>) =
+                join_all(nodes.iter().map(ask)).await.into_iter().unzip();
+            // A voter that has answered reports on its own backup. Nobody must be told to remove that folder.
+            let is_in_use = |place: &String| backups.iter().flatten().any(|it| place.contains(it));
+            let mut left = Vec::new();
+            for (node, mut places) in nodes.into_iter().zip(places) {
+                places.retain(|place| !is_in_use(place));
+                left.extend(places.iter().map(|place| format!("{node}: {place}")));
+                pending.extend((!places.is_empty()).then_some(node));
+            }
             left.extend(caveats);
             if left.is_empty() || began.elapsed() >= wait {
                 return Ok((asked.len(), left));
