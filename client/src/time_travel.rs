@@ -5,7 +5,7 @@ use serde::Deserialize;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::difference::{CompareQuery, Comparison, RestoreChanges};
 use tidemark_protocol::history_search::{
-    ChangeKind, HistoryGap, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
+    ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::{Bookmark, Moment};
@@ -102,11 +102,6 @@ impl Client {
         name_or_uuid: &str,
         search: &HistorySearch,
     ) -> Result<SearchResult, Error> {
-        // The history may also lack the newest transactions. Only the present state shows that.
-        let mut present = match search.until.is_none() && search.kind != Some(ChangeKind::Schema) {
-            true => Some(self.current_bookmark(name_or_uuid).await?),
-            false => None,
-        };
         let (mut all, mut until, mut size) =
             (SearchResult::default(), search.until, SEARCHED_FIRST);
         loop {
@@ -136,12 +131,8 @@ impl Client {
                     .map_err(|it| explain_missing_route(it, "0.4.0", "search the history"))?
                     .result()?,
             };
-            if let (Some(newest), Some(present)) = (part.searched_from, present.take()) {
-                all.gaps.extend(HistoryGap::between(newest, present));
-            }
             all.gaps.append(&mut part.gaps);
             all.transactions.append(&mut part.transactions);
-            all.searched_from = all.searched_from.or(part.searched_from);
             all.searched += part.searched;
             all.searched_back_to = part.searched_back_to.or(all.searched_back_to);
             (all.next, until) = (part.next, part.next.map(Moment::Bookmark));

@@ -57,7 +57,7 @@ pub struct ObjectDifference {
     /// The numbers of all rows that differ.
     #[serde(flatten)]
     pub counts: RowCounts,
-    /// This is a virtual table whose rows SQLite cannot list. Any of them may differ, although `counts` has only zeros.
+    /// Its rows could not be compared, as in a virtual table that SQLite cannot list. Any may differ, although `counts` has only zeros.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uncounted: bool,
     /// Some or all of those rows.
@@ -69,7 +69,15 @@ impl ObjectDifference {
     /// Whether this is a virtual table with the same definition and rows, but another stored index. A full-text table without
     /// content shows nothing else of its changes.
     pub fn differs_only_in_index(&self) -> bool {
-        self.schema.is_none() && self.counts.total() == 0 && !self.uncounted
+        self.schema.is_none() && self.known_counts() == [Some(0); 3]
+    }
+
+    /// Returns the numbers of inserted, updated and deleted rows, each if it is known.
+    pub fn known_counts(&self) -> [Option<u64>; 3] {
+        let counts = self.counts;
+        let updated = (!counts.uncounted_updates).then_some(counts.updated);
+        [Some(counts.inserted), updated, Some(counts.deleted)]
+            .map(|it| it.filter(|_| !self.uncounted))
     }
 }
 
@@ -82,6 +90,9 @@ pub struct RowCounts {
     pub updated: u64,
     /// Rows that only the first state has.
     pub deleted: u64,
+    /// More rows may be updated: columns were renamed or replaced, and it is not certain which became which.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uncounted_updates: bool,
 }
 
 impl RowCounts {
@@ -110,17 +121,37 @@ pub struct RowDifference {
 pub struct RestoreChanges {
     /// The objects that differ, ordered by type and name.
     pub differences: Vec<Difference>,
-    /// The virtual tables among them whose rows SQLite cannot list. Any of those rows may differ, although the counts are 0.
+    /// The tables among them whose rows could not be compared. Any of those rows may differ, although the counts are 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncounted: Vec<String>,
+    /// The tables among them in which more rows may be changed than were counted. See [`RowCounts::uncounted_updates`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncounted_updates: Vec<String>,
+}
+
+impl RestoreChanges {
+    /// Returns the numbers of an object's rows that exist only now, only then, and with other values, each if it is known.
+    pub fn known_counts(&self, of: &Difference) -> [Option<u64>; 3] {
+        let is_in = |names: &[String]| of.kind == "table" && names.contains(&of.name);
+        let changed = (!is_in(&self.uncounted_updates)).then_some(of.rows_changed);
+        [Some(of.rows_only_now), Some(of.rows_only_then), changed]
+            .map(|it| it.filter(|_| !is_in(&self.uncounted)))
+    }
 }
 
 /// Takes the way from the past state to the present.
 impl From<Vec<ObjectDifference>> for RestoreChanges {
     fn from(found: Vec<ObjectDifference>) -> Self {
-        let uncounted = found.iter().filter(|it| it.uncounted);
+        let names = |is_meant: fn(&&ObjectDifference) -> bool| {
+            found
+                .iter()
+                .filter(is_meant)
+                .map(|it| it.name.clone())
+                .collect()
+        };
         Self {
-            uncounted: uncounted.map(|it| it.name.clone()).collect(),
+            uncounted: names(|it| it.uncounted),
+            uncounted_updates: names(|it| it.counts.uncounted_updates),
             differences: found.into_iter().map(Difference::from).collect(),
         }
     }

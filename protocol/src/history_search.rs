@@ -67,7 +67,8 @@ impl HistorySearch {
                     Some(ChangeKind::Delete) => rows.deleted,
                     Some(ChangeKind::Schema) | None => rows.total(),
                 };
-                count >= self.min_rows.max(1)
+                let counts_updates = matches!(self.kind, Some(ChangeKind::Update) | None);
+                count >= self.min_rows.max(1) || (counts_updates && rows.uncounted_updates)
             })
         };
         let tables = transaction.tables.as_ref();
@@ -110,8 +111,6 @@ pub struct SearchResult {
     pub transactions: Vec<FoundTransaction>,
     /// How many transactions were examined.
     pub searched: usize,
-    /// The state after the newest one that was examined, unless that is from before an undeletion.
-    pub searched_from: Option<Bookmark>,
     /// The commit time of the oldest one that was examined.
     pub searched_back_to: Option<String>,
     /// The `until` with which the search continues. `None` if it has reached the beginning of the history.
@@ -144,13 +143,18 @@ pub struct FoundTransaction {
     pub entry: HistoryEntry,
     /// The tables whose rows it changed, by name. `None` if its rows were not counted.
     pub tables: Option<Vec<ChangedTable>>,
+    /// A recovery went back to a state before it, so the present state does not build on it.
+    pub abandoned: bool,
 }
 
 /// Makes a transaction whose rows were not counted.
 impl From<HistoryEntry> for FoundTransaction {
     fn from(entry: HistoryEntry) -> Self {
-        let tables = None;
-        Self { entry, tables }
+        Self {
+            entry,
+            tables: None,
+            abandoned: false,
+        }
     }
 }
 
@@ -159,6 +163,6 @@ impl From<HistoryEntry> for FoundTransaction {
 pub struct ChangedTable {
     /// The table's name.
     pub name: String,
-    /// `None` for a virtual table whose rows only SQLite can read: R*Tree, and FTS5 without its own content.
+    /// `None` if its rows could not be compared, as in R*Tree, and in FTS5 without its own content.
     pub rows: Option<RowCounts>,
 }

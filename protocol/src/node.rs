@@ -13,7 +13,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::first_answer::{FirstAnswer, Outcome};
-pub use self::history::{DeletedDatabase, HistoryEntry, HistoryQuery, SchemaEdit, SchemaEditKind};
+pub use self::history::{
+    DeletedDatabase, HistoryEntry, HistoryList, HistoryQuery, SchemaEdit, SchemaEditKind,
+};
 pub use self::operation::{
     CreateDatabase, EditDatabase, Exposes, Operation, Rule, SizeLimit, Target,
 };

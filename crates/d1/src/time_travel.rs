@@ -19,7 +19,7 @@ use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
 use tidemark_protocol::difference::RestoreChanges;
-use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment, Preview, Restored};
+use tidemark_protocol::node::{HistoryList, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
@@ -133,8 +133,8 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
             let history = Operation::History(call.require_id(&options)?, query);
-            let entries: Vec<HistoryEntry> = caller.ask(history, &options).await?;
-            Ok(envelope::success(&entries, None))
+            let listed: HistoryList = caller.ask(history, &options).await?;
+            Ok(envelope::success(&listed.entries, None))
         })
         .await
     };

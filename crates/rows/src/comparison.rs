@@ -16,7 +16,7 @@ use tidemark_protocol::node::SchemaEditKind;
 use tidemark_protocol::{PageNo, ValueRef};
 
 use crate::change::{Change, Table};
-use crate::column_matching::match_columns;
+use crate::column_matching::{Matching, match_columns};
 use crate::cursor::Rows;
 use crate::decoder::KEY_BYTES_MAX;
 use crate::error::{Error, Result};
@@ -105,8 +105,10 @@ pub(crate) fn compare_pages(
     for (pair, shared) in pairs.iter().zip(&shared) {
         let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
         let mut difference = difference("table", &pair.table.name, texts);
-        let may_show_change =
-            sql.is_some() && is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty());
+        // A full-text table may show the rows of another table. Reading them all is worth it only if the caller names the table.
+        let may_show_change = sql.is_some()
+            && ((is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty()))
+                || (detail.table.is_some() && !pair.table.has_rows()));
         let is_touched = difference.schema.is_some() || pair.is_touched(&states)?;
         if !is_touched && !may_show_change {
             continue;
@@ -115,7 +117,7 @@ pub(crate) fn compare_pages(
         let sides = [(pair.old, old, &shared.now), (pair.new, new, &shared.then)];
         let sides = sides.map(|(stored, rows, table)| stored.map(|_| Rows { table, ..rows }));
         let mut note = |change: Change<'_>| {
-            listing.note(change, &mut difference);
+            listing.note(change, &shared.matching.guessed, &mut difference);
             Ok(())
         };
         match sides {
@@ -130,11 +132,16 @@ pub(crate) fn compare_pages(
                 rows.for_each(|row| note(Change::Delete(row)))?;
             }
             _ => match count_keyless_differences(sides, sql) {
-                Err(Error::Stopped) if !is_touched => continue,
+                Err(Error::Stopped) if !is_touched && !can_list_either(sides, sql) => continue,
                 Err(Error::Stopped) => difference.uncounted = true,
+                // Without a key, a wrong guess would count every row as deleted and inserted.
+                Ok(counts) if counts.total() > 0 && !shared.matching.guessed.is_empty() => {
+                    difference.uncounted = true;
+                }
                 counts => difference.counts = counts?,
             },
         }
+        difference.counts.uncounted_updates |= shared.matching.is_incomplete;
         if !difference.differs_only_in_index() || (is_touched && !pair.table.has_rows()) {
             found.push(difference);
         }
@@ -226,6 +233,7 @@ struct SharedColumns {
     now: Table,
     then: Table,
     has_key: bool,
+    matching: Matching,
 }
 
 impl SharedColumns {
@@ -241,10 +249,12 @@ impl SharedColumns {
                 now: table.clone(),
                 then: table,
                 has_key: false,
+                matching: Matching::default(),
             };
         };
         let (one, other) = (&now.table.layout, &then.table.layout);
-        let (ones, others) = match_columns(one, other);
+        let matching = match_columns(one, other);
+        let (ones, others): (Vec<_>, Vec<_>) = matching.pairs.iter().copied().unzip();
         let (mut now, mut then) = (project(&now.table, &ones), project(&then.table, &others));
         let key = (one.key.iter()).filter_map(|at| ones.iter().position(|it| it == at));
         let key: Vec<_> = key.filter(|at| other.key.contains(&others[*at])).collect();
@@ -256,7 +266,12 @@ impl SharedColumns {
         let has_rowids = !one.is_without_rowid && !other.is_without_rowid;
         let has_key = now.has_rows() && then.has_rows() && (has_same_key || has_rowids);
         pair.keeps_rows = now.has_rows() == then.has_rows() && extends(&now.layout, &then.layout);
-        Self { now, then, has_key }
+        Self {
+            now,
+            then,
+            has_key,
+            matching,
+        }
     }
 }
 
@@ -312,6 +327,12 @@ fn count_keyless_differences(
         }
     }
     Ok(counts)
+}
+
+/// Whether SQLite can list the rows of a virtual table in one of the states.
+fn can_list_either(sides: [Option<Rows<'_>>; 2], sql: Option<[&dyn Queryable; 2]>) -> bool {
+    let mut states = sides.into_iter().zip(sql.into_iter().flatten());
+    states.any(|(rows, state)| rows.is_some_and(|it| hash_rows(Some(state), it, drop).is_ok()))
 }
 
 fn hash_rows(

@@ -114,7 +114,7 @@ impl Counter {
         };
         let known = (&*self.layouts, &mut self.known);
         let found = compare_pages([new, old], None, written, known, detail)?.into_iter();
-        let changed = found.filter(|it| it.uncounted || it.counts.total() > 0);
+        let changed = found.filter(|it| it.uncounted || it.counts != RowCounts::default());
         Ok(changed
             .map(|it| (it.name, (!it.uncounted).then_some(it.counts)))
             .collect())

@@ -24,8 +24,23 @@ impl Listing {
         Self { rows_max, bytes: 0 }
     }
 
-    /// Counts a changed row of `table`, and lists it if there is room.
-    pub(crate) fn note(&mut self, change: Change<'_>, table: &mut ObjectDifference) {
+    /// Counts a changed row of `table`, and lists it if there is room. Other values in the `guessed` columns may only mean that the
+    /// wrong columns were paired, so they make the number of updates unknown.
+    pub(crate) fn note(
+        &mut self,
+        change: Change<'_>,
+        guessed: &[usize],
+        table: &mut ObjectDifference,
+    ) {
+        if let Change::Update { before, after } = change
+            && !guessed.is_empty()
+        {
+            let mut differing = (0..before.values.len()).filter(|at| differs(before, after, *at));
+            table.counts.uncounted_updates |= guessed.iter().any(|at| differs(before, after, *at));
+            if differing.all(|at| guessed.contains(&at)) {
+                return;
+            }
+        }
         let Some(count) = change.count_in(&mut table.counts) else {
             return;
         };
@@ -33,11 +48,11 @@ impl Listing {
             return;
         }
         let (row, before, after) = if let Change::Update { before, after } = change {
-            let differs = |at: usize| !is_identical(before.values[at], after.values[at]);
+            let is_listed = |at: usize| differs(before, after, at) && !guessed.contains(&at);
             (
                 after,
-                Some(values(before, differs)),
-                Some(values(after, differs)),
+                Some(values(before, is_listed)),
+                Some(values(after, is_listed)),
             )
         } else if let Change::Create(row) = change {
             (row, None, Some(values(row, |_| true)))
@@ -55,6 +70,10 @@ impl Listing {
         self.bytes += key.len() + bytes.sum::<usize>();
         table.rows.push(RowDifference { key, before, after });
     }
+}
+
+fn differs(before: Row<'_>, after: Row<'_>, column: usize) -> bool {
+    !is_identical(before.values[column], after.values[column])
 }
 
 fn values(row: Row<'_>, is_wanted: impl Fn(usize) -> bool) -> Vec<(String, String)> {

@@ -13,12 +13,13 @@ use std::time::Duration;
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::Deletion;
+use tidemark_catalogue::epoch_ends::RestoreOutcome;
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
 use tidemark_host::{Deadline, SteadyClock};
 use tidemark_moves::past::{CellHistory as _, FoundState, Search};
 use tidemark_protocol::contract::LONG_WORK_MAX;
-use tidemark_protocol::node::{HistoryEntry, HistoryQuery, Moment};
+use tidemark_protocol::node::{HistoryList, HistoryQuery, Moment};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, Position,
     ShortBookmark, with_causes,
@@ -224,14 +225,27 @@ impl PastStates {
         handle: &DatabaseHandle,
         query: HistoryQuery,
         deadline: Deadline,
-    ) -> Result<Vec<HistoryEntry>, Failure> {
+    ) -> Result<HistoryList, Failure> {
         let search = &mut Search::new(self, deadline);
         let until = match query.until {
             Some(moment) => self.find(catalogue, handle, moment, search).await?,
             None => self.present(catalogue, handle, search).await?,
         };
         let (entry, horizon_ms) = (entry_of(catalogue, handle)?, self.archive()?.horizon_ms());
-        search.transactions(entry, until, query, horizon_ms).await
+        let bookmark = until.bookmark(catalogue.bookmark_key());
+        let entries = search.transactions(entry, until, query, horizon_ms).await?;
+        // An undeletion begins the numbering again, so the recoveries on record say nothing about the states before it.
+        let states = entries.iter().filter(|it| !it.before_undelete);
+        let is_lost =
+            |at: &Position| matches!(catalogue.fate(entry.id, *at), RestoreOutcome::Lost { .. });
+        Ok(HistoryList {
+            until: bookmark,
+            abandoned: states
+                .map(|it| it.bookmark.claimed())
+                .filter(is_lost)
+                .collect(),
+            entries,
+        })
     }
 
     /// Makes sure that the history has the present state of a database.

@@ -8,7 +8,7 @@ use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::node::{Answer, HistoryEntry, HistoryQuery, Moment, Outcome, Restored};
+use tidemark_protocol::node::{Answer, HistoryList, HistoryQuery, Moment, Outcome, Restored};
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 
@@ -36,7 +36,7 @@ impl Leader<'_> {
         uuid: DatabaseId,
         query: HistoryQuery,
         deadline: Deadline,
-    ) -> Result<Vec<HistoryEntry>, Failure> {
+    ) -> Result<HistoryList, Failure> {
         let (catalogue, handle) = self.open(uuid, deadline).await?;
         self.history
             .list(&catalogue, &handle, query, deadline)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::{Primary, PrimaryConfig};
-use tidemark_protocol::node::{DatabaseInfo, HistoryEntry, Moment, Restored};
+use tidemark_protocol::node::{DatabaseInfo, HistoryList, Moment, Restored};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Execute, Failure, FailureKind, Freshness, Incarnation, Lists, NodeId,
     Operation, RequestId, Value,
@@ -504,9 +504,10 @@ async fn history_says_what_each_transaction_did_to_the_schema() {
             limit,
         };
         primary
-            .ask::<Vec<HistoryEntry>>(Operation::History(db, query), None)
+            .ask::<HistoryList>(Operation::History(db, query), None)
             .await
             .unwrap()
+            .entries
     };
     assert_eq!(list(None, false, 9).await, []);
     let mut expected = Vec::new();

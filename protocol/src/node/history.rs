@@ -1,10 +1,13 @@
 //! Listings from the leader's history: a database's transactions, and the deleted databases.
 
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::bookmark::Bookmark;
 use crate::id::DatabaseId;
 use crate::moment::Moment;
+use crate::position::Position;
 
 /// Which transactions of a database to list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,6 +18,17 @@ pub struct HistoryQuery {
     pub schema_only: bool,
     /// The largest number of transactions to list.
     pub limit: usize,
+}
+
+/// The answer to a [`HistoryQuery`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HistoryList {
+    /// The state from which the list goes back. The history may lack the last transactions before it.
+    pub until: Bookmark,
+    /// The transactions, newest first.
+    pub entries: Vec<HistoryEntry>,
+    /// The states after those of them that a recovery has abandoned, by going back to an earlier state.
+    pub abandoned: HashSet<Position>,
 }
 
 /// One committed transaction.

@@ -50,7 +50,7 @@ pub enum Operation {
     Pull(DatabaseId, PullTarget, DumpOutput),
     /// Returns the `Bookmark` of the state at a moment.
     BookmarkAt(DatabaseId, Moment),
-    /// Lists transactions, newest first, each as a `HistoryEntry`.
+    /// Lists transactions. Returns a `HistoryList`.
     History(DatabaseId, HistoryQuery),
     /// Reports what a restore would change, and changes nothing. Returns the `Preview`.
     Preview(DatabaseId, Moment),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryEntry, Verification};
+use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryList, Verification};
 use crate::bookmark::Bookmark;
 use crate::cluster::KnownReplica;
 use crate::difference::{Comparison, RestoreChanges};
@@ -32,7 +32,7 @@ pub enum OperationResult {
     /// An export.
     Exported(Exported),
     /// Entries of the history of a database.
-    History(Vec<HistoryEntry>),
+    History(HistoryList),
     /// Advice on indexes.
     IndexAdvice(IndexAdvice),
     /// The replicas that have ever connected.

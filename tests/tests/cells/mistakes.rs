@@ -121,6 +121,7 @@ fn counts(old: &Content, new: &Content) -> Vec<(String, RowCounts)> {
                 .filter(|(key, total)| old.get(*key).is_some_and(|it| it != *total))
                 .count() as u64,
             deleted: old.keys().filter(|key| !new.contains_key(*key)).count() as u64,
+            uncounted_updates: false,
         };
         ((*name).to_owned(), counts)
     });

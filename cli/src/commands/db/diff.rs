@@ -80,8 +80,7 @@ fn counts_text(differences: &[ObjectDifference]) -> String {
             true => INDEX_DIFFERS.to_owned(),
             false => it.schema.map(|it| it.to_string()).unwrap_or_default(),
         };
-        let counts = [it.counts.inserted, it.counts.updated, it.counts.deleted];
-        let rows = row_cells(counts, it.uncounted);
+        let rows = row_cells(it.known_counts());
         table.add_row(
             [&it.kind, &it.name, &definition]
                 .map(|it| escape(it))
@@ -106,6 +105,9 @@ fn details_text(difference: &ObjectDifference, lists_rows: bool) -> Option<Strin
         .saturating_sub(difference.rows.len() as u64);
     if lists_rows && unlisted > 0 {
         lines.push(format!("  and {} not listed", counted(unlisted, "row")));
+    }
+    if difference.counts.uncounted_updates {
+        lines.push("  it is not certain which column became which, so only columns of the same name were compared".to_owned());
     }
     let title = format!("{} {}", difference.kind, difference.name);
     let all = Vec::from_iter([&title].into_iter().chain(&lines).map(|it| escape_line(it)));

@@ -111,11 +111,11 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
 pub(crate) const INDEX_DIFFERS: &str = "same, but its index differs";
 
 /// Formats the numbers of a table's rows that differ.
-pub(crate) fn row_cells(counts: [u64; 3], is_uncounted: bool) -> [String; 3] {
+pub(crate) fn row_cells(counts: [Option<u64>; 3]) -> [String; 3] {
     counts.map(|count| match count {
-        _ if is_uncounted => "unknown".to_owned(),
-        0 => String::new(),
-        count => counted(count, "row"),
+        None => "unknown".to_owned(),
+        Some(0) => String::new(),
+        Some(count) => counted(count, "row"),
     })
 }
 
@@ -134,21 +134,16 @@ pub(crate) fn preview_text(changes: &RestoreChanges) -> String {
         "changes",
     ]);
     for difference in &changes.differences {
-        let rows = [
-            difference.rows_only_now,
-            difference.rows_only_then,
-            difference.rows_changed,
-        ];
-        let rows = row_cells(rows, changes.uncounted.contains(&difference.name));
+        let counts = changes.known_counts(difference);
         let definition = match difference.schema {
-            SchemaChange::Same if rows.iter().all(String::is_empty) => INDEX_DIFFERS,
+            SchemaChange::Same if counts == [Some(0); 3] => INDEX_DIFFERS,
             SchemaChange::Same => "",
             SchemaChange::Changed => "as it was",
             SchemaChange::OnlyNow => "goes",
             SchemaChange::OnlyThen => "comes back",
         };
         let names = [&difference.kind, &difference.name, definition].map(escape);
-        table.add_row(names.into_iter().chain(rows));
+        table.add_row(names.into_iter().chain(row_cells(counts)));
     }
     render_table(table).to_string()
 }

@@ -2,6 +2,7 @@
 
 use tidemark_client::{
     ChangeKind, ChangedTable, Client, FoundTransaction, HistoryGap, HistorySearch, Moment,
+    SearchResult,
 };
 
 use super::{Databases, OptionalDatabase, find_database};
@@ -55,7 +56,7 @@ impl Databases {
         let found = self.client.search_history(&info.uuid, &search);
         let found = with_spinner("reading the history", found).await?;
         let transactions = &found.transactions;
-        self.print(transactions, history_text(transactions, &search))?;
+        self.print(transactions, history_text(&found, &search))?;
         if transactions.is_empty() && lacks_table(&self.client, &info.uuid, &search).await {
             note!(
                 "{} has no table of that name now; check its spelling",
@@ -123,14 +124,14 @@ pub(crate) fn gaps_text(gaps: &[HistoryGap]) -> Option<String> {
         .then(|| format!("the history lacks the transactions {ranges}, so they were not searched"))
 }
 
-pub(crate) fn history_text(transactions: &[FoundTransaction], search: &HistorySearch) -> String {
-    if transactions.is_empty() {
+pub(crate) fn history_text(found: &SearchResult, search: &HistorySearch) -> String {
+    if found.transactions.is_empty() {
         return "no such transaction was found".to_owned();
     }
     let has_all = search.kind.is_none() && !search.filters_rows();
     let mut table = blank_table();
     table.set_header(["time", "transaction", "before", "after"]);
-    for (at, transaction) in transactions.iter().enumerate() {
+    for transaction in &found.transactions {
         let entry = &transaction.entry;
         let (before, after) = match entry.before_undelete {
             true => (entry.previous_bookmark.to_string(), String::new()),
@@ -145,9 +146,7 @@ pub(crate) fn history_text(transactions: &[FoundTransaction], search: &HistorySe
             before,
             after,
         ]);
-        let base = short(entry.previous_bookmark);
-        let older = transactions.get(at + 1).map(|it| short(it.entry.bookmark));
-        if has_all && older.is_some_and(|it| it.epoch == base.epoch && it.seq < base.seq) {
+        if has_all && found.gaps.iter().any(|it| it.to == entry.previous_bookmark) {
             table.add_row(["", "(others are not kept)", "", ""]);
         }
     }
@@ -155,7 +154,11 @@ pub(crate) fn history_text(transactions: &[FoundTransaction], search: &HistorySe
 }
 
 fn summary(
-    FoundTransaction { entry, tables }: &FoundTransaction,
+    FoundTransaction {
+        entry,
+        tables,
+        abandoned,
+    }: &FoundTransaction,
     search: &HistorySearch,
 ) -> String {
     let edits = entry.schema.iter();
@@ -167,6 +170,7 @@ fn summary(
     } else if lines.is_empty() {
         lines.push("changed no row".to_owned());
     }
+    lines.extend(abandoned.then(|| "(abandoned by a recovery)".to_owned()));
     lines.join("\n")
 }
 
@@ -188,5 +192,9 @@ fn rows_text(ChangedTable { name, rows }: &ChangedTable) -> String {
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0);
     let counts = counts.map(|(verb, count)| format!("{verb} {}", counted(*count, "row")));
+    let counts = counts.chain(
+        rows.uncounted_updates
+            .then(|| "updates of renamed or replaced columns not counted".to_owned()),
+    );
     format!("{name}: {}", Vec::from_iter(counts).join(", "))
 }

@@ -45,6 +45,9 @@ impl Databases {
             if !changes.uncounted.is_empty() {
                 document["uncounted"] = json!(changes.uncounted);
             }
+            if !changes.uncounted_updates.is_empty() {
+                document["uncounted_updates"] = json!(changes.uncounted_updates);
+            }
             if args.dry_run {
                 return self.print(&document, preview_text(&changes));
             }

@@ -304,6 +304,19 @@ impl Tools {
         if found.transactions.is_empty() && lacks_table(&self.client, &uuid, &search).await {
             answer.say("The database has no table of that name now. Check its spelling.");
         }
+        if found.transactions.iter().any(|it| it.abandoned) {
+            answer.say("The present state does not have the transactions that are marked as abandoned: a recovery went back before them.");
+        }
+        let tables = found
+            .transactions
+            .iter()
+            .flat_map(|it| it.tables.iter().flatten());
+        if tables
+            .filter_map(|it| it.rows)
+            .any(|it| it.uncounted_updates)
+        {
+            answer.say(UNCOUNTED_UPDATES);
+        }
         if let Some(gaps) = gaps_text(&found.gaps) {
             answer.say(format!("The answer may be incomplete: {gaps}."));
         }
@@ -324,7 +337,11 @@ impl Tools {
                 false => short(state).to_string(),
             };
             let (before, after) = (name(entry.previous_bookmark), name(entry.bookmark));
-            answer.add(&json!({ "time": entry.time, "before": before, "after": after, "schema": entry.schema, "tables": it.tables }));
+            let mut line = json!({ "time": entry.time, "before": before, "after": after, "schema": entry.schema, "tables": it.tables });
+            if it.abandoned {
+                line["abandoned"] = json!(true);
+            }
+            answer.add(&line);
         }
         Ok(answer.finish("To continue, give the last line's `before` as until."))
     }
@@ -363,6 +380,9 @@ impl Tools {
     }
 }
 
+const UNCOUNTED_UPDATES: &str = "With uncounted_updates, more rows may be updated than were counted: it is not certain which column \
+    became which, so only columns of the same name were compared.";
+
 /// Ends an answer with a comparison: first all objects with their counts, and then the listed rows.
 fn with_differences(mut answer: Answer, mut found: Comparison) -> String {
     answer.say(format!("Objects that differ: {}.", found.differences.len()));
@@ -387,7 +407,14 @@ fn with_differences(mut answer: Answer, mut found: Comparison) -> String {
         answer.say("A table that has no change of rows or schema is a virtual one whose stored index differs.");
     }
     if found.differences.iter().any(|it| it.uncounted) {
-        answer.say("SQLite cannot list the rows of a table that is marked as uncounted. Any of them may differ.");
+        answer.say("The rows of a table that is marked as uncounted could not be compared. Any of them may differ.");
+    }
+    if found
+        .differences
+        .iter()
+        .any(|it| it.counts.uncounted_updates)
+    {
+        answer.say(UNCOUNTED_UPDATES);
     }
     if unlisted > 0 {
         answer.say(format!(

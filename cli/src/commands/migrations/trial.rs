@@ -6,7 +6,7 @@ use std::io::Write as _;
 use anyhow::{Context as _, ensure};
 use serde::Serialize;
 use serde_json::json;
-use tidemark_client::{FailureKind, Past};
+use tidemark_client::{FailureKind, Past, RestoreChanges};
 use tidemark_protocol::node::{Difference, SchemaChange};
 
 use super::apply::{Applied, Migration};
@@ -30,9 +30,15 @@ pub(super) struct Change {
     rows_added: u64,
     rows_deleted: u64,
     rows_changed: u64,
-    /// This is a virtual table whose rows SQLite cannot list.
+    /// Its rows could not be compared.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     uncounted: bool,
+    /// More of its rows may be changed than were counted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    uncounted_updates: bool,
+    /// The three numbers of rows, each if it is known.
+    #[serde(skip)]
+    known_counts: [Option<u64>; 3],
 }
 
 /// The user has pressed Ctrl-C.
@@ -143,16 +149,22 @@ async fn apply_and_diff(
             .any(|own| own.eq_ignore_ascii_case(&it.name))
             && !it.name.starts_with("sqlite_")
     });
-    let change = |it| Change::new(it, &found.uncounted);
-    Ok(found.differences.into_iter().map(change).collect())
+    Ok(found
+        .differences
+        .iter()
+        .map(|it| Change::new(it, &found))
+        .collect())
 }
 
 impl Change {
-    fn new(difference: Difference, uncounted: &[String]) -> Self {
+    fn new(difference: &Difference, all: &RestoreChanges) -> Self {
+        let known_counts @ [added, _, changed] = all.known_counts(difference);
         Self {
-            uncounted: uncounted.contains(&difference.name),
-            kind: difference.kind,
-            name: difference.name,
+            uncounted: added.is_none(),
+            uncounted_updates: added.is_some() && changed.is_none(),
+            known_counts,
+            kind: difference.kind.clone(),
+            name: difference.name.clone(),
             schema: match difference.schema {
                 SchemaChange::Same => None,
                 SchemaChange::Changed => Some("altered"),
@@ -173,10 +185,9 @@ pub(super) fn show(changes: Vec<Change>) -> String {
     let mut table = output::blank_table();
     table.set_header(["type", "name", "schema", "adds", "deletes", "changes"]);
     for change in changes {
-        let rows = [change.rows_added, change.rows_deleted, change.rows_changed];
-        let rows = row_cells(rows, change.uncounted);
+        let rows = row_cells(change.known_counts);
         let schema = match change.schema {
-            None if rows.iter().all(String::is_empty) => INDEX_DIFFERS,
+            None if change.known_counts == [Some(0); 3] => INDEX_DIFFERS,
             schema => schema.unwrap_or_default(),
         };
         let names = [&*change.kind, &change.name, schema].map(terminal::escape);

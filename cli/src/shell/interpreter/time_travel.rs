@@ -47,11 +47,7 @@ impl Interpreter {
         if let Some(gaps) = gaps_text(&found.gaps) {
             note!("{gaps}");
         }
-        Ok(writeln!(
-            out,
-            "{}",
-            history_text(&found.transactions, &search)
-        )?)
+        Ok(writeln!(out, "{}", history_text(&found, &search))?)
     }
 
     /// Shows what a restore of the open database would change.

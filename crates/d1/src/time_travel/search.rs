@@ -19,7 +19,7 @@ use tidemark_protocol::history_search::{
     ChangeKind, ChangedTable, FoundTransaction, HistoryGap, HistorySearch,
     SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
-use tidemark_protocol::node::{HistoryEntry, HistoryQuery};
+use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position};
 use tidemark_router::forwarder::Effect;
 
@@ -106,7 +106,11 @@ async fn find(
         // One more shows whether the history goes on.
         limit: search.search + 1,
     };
-    let listed: Vec<HistoryEntry> = call
+    let HistoryList {
+        until,
+        entries: listed,
+        abandoned,
+    } = call
         .caller
         .ask(Operation::History(database, query), options)
         .await?;
@@ -136,6 +140,7 @@ async fn find(
         for entry in part {
             let transaction = FoundTransaction {
                 tables: counts.remove(&entry.bookmark.claimed()),
+                abandoned: !entry.before_undelete && abandoned.contains(&entry.bookmark.claimed()),
                 entry: entry.clone(),
             };
             found.searched += 1;
@@ -149,18 +154,12 @@ async fn find(
     }
     found.searched_back_to = listed[..found.searched].last().map(|it| it.time.clone());
     found.next = listed.get(found.searched).map(|it| it.bookmark);
-    found.searched_from = listed
-        .first()
-        .filter(|it| !it.before_undelete)
-        .map(|it| it.bookmark);
     if !query.schema_only {
-        let pairs = listed.windows(2).take(found.searched);
-        let gap = |pair: &[HistoryEntry]| {
-            HistoryGap::between(pair[1].bookmark, pair[0].previous_bookmark)
-        };
+        let later = std::iter::once(until).chain(listed.iter().map(|it| it.previous_bookmark));
+        let pairs = listed.iter().zip(later).take(found.searched + 1);
         found.gaps = pairs
-            .filter(|pair| !pair[1].before_undelete)
-            .filter_map(gap)
+            .filter(|(entry, _)| !entry.before_undelete)
+            .filter_map(|(entry, later)| HistoryGap::between(entry.bookmark, later))
             .collect();
     }
     Ok(found)

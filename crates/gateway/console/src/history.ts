@@ -25,8 +25,10 @@ interface Difference {
 
 interface Preview {
   differences: Difference[];
-  /** These virtual tables have rows that SQLite cannot list. */
+  /** The rows of these tables could not be compared. */
   uncounted?: string[];
+  /** In these tables, more rows may be changed than were counted. */
+  uncounted_updates?: string[];
 }
 
 const moment = $<HTMLInputElement>("moment");
@@ -89,9 +91,10 @@ async function compare(name: string, at: string): Promise<void> {
     $("differences").replaceChildren(note("Comparing…"));
     $("comparison").hidden = $("branch").hidden = false;
     $("comparison").scrollIntoView({ block: "nearest" });
-    const { differences: found, uncounted = [] }: Preview = await get("preview", { bookmark });
+    const preview: Preview = await get("preview", { bookmark });
+    const found = preview.differences;
     found.sort((a, b) => Number(b.type === "table") - Number(a.type === "table"));
-    const items = found.map((difference) => item(name, bookmark, difference, uncounted));
+    const items = found.map((difference) => item(name, bookmark, difference, preview));
     $("differences").replaceChildren(...(items.length > 0 ? items : [note("Nothing has changed.")]));
   } catch (error) {
     if (stop.aborted) return;
@@ -104,7 +107,7 @@ function item(
   database: string,
   at: string,
   { type, name, schema, ...rows }: Difference,
-  uncounted: string[],
+  { uncounted = [], uncounted_updates = [] }: Preview,
 ): HTMLElement {
   const definition = {
     same: null,
@@ -124,6 +127,7 @@ function item(
     tag("span.tag.bad", rows.rows_only_then, "deleted"),
     tag("span.tag", rows.rows_changed, "changed"),
     uncounted.includes(name) ? el("span.tag", {}, "rows could not be counted") : null,
+    uncounted_updates.includes(name) ? el("span.tag", {}, "changes of renamed or replaced columns not counted") : null,
     type === "table" && schema !== "only_now" ? el("a", { href: past }, "Rows as they were") : null,
   );
 }

@@ -18,7 +18,15 @@ interface Entry {
   previous_bookmark: string;
   pages: number;
   schema: { type: string; name: string; change: string }[];
-  tables: { name: string; rows: Record<"inserted" | "updated" | "deleted", number> | null }[] | null;
+  tables: { name: string; rows: RowCounts | null }[] | null;
+  abandoned: boolean;
+}
+
+interface RowCounts {
+  inserted: number;
+  updated: number;
+  deleted: number;
+  uncounted_updates?: true;
 }
 
 /** This is the answer of `GET …/time_travel/search`. */
@@ -86,8 +94,11 @@ function firstFew(all: string[]): string {
 
 function rowsText({ tables, pages, schema }: Entry): string {
   const changes = (tables ?? []).map(({ name, rows }) => {
-    const counts = Object.entries(rows ?? {}).filter(([, count]) => count > 0);
-    return `${name}: ${counts.map(([verb, count]) => `${verb} ${counted(count, "row")}`).join(", ") || "changed"}`;
+    const { uncounted_updates: isIncomplete, ...numbers }: Partial<RowCounts> = rows ?? {};
+    const counts = Object.entries(numbers).filter(([, count]) => count > 0);
+    const texts = counts.map(([verb, count]) => `${verb} ${counted(count, "row")}`);
+    if (isIncomplete) texts.push("updates of renamed or replaced columns not counted");
+    return `${name}: ${texts.join(", ") || "changed"}`;
   });
   if (changes.length > 0 || schema.length > 0) return firstFew(changes);
   return tables ? "changed no row" : `wrote ${counted(pages, "page")}; its rows were not counted`;
@@ -104,6 +115,7 @@ function item(entry: Entry): HTMLElement {
     { href: target, "aria-current": address().params.get("at") === at && "true" },
     edits ? el(drops ? "b.bad" : "b", {}, edits) : null,
     el("div", {}, rowsText(entry)),
+    entry.abandoned ? el("span.tag.bad", {}, "abandoned by a recovery") : null,
     el("span.detail", {}, `${localTime(new Date(time))} · ${shortBookmark(bookmark)}`),
   );
   return el("li", {}, link);

@@ -25,12 +25,21 @@ fn restore_changes(
     past: &TestNode,
     is_wanted: bool,
 ) -> Result<RestoreChanges, CompareError> {
+    changes_in(now, past, Detail::default(), is_wanted)
+}
+
+fn changes_in(
+    now: &TestNode,
+    past: &TestNode,
+    detail: Detail<'_>,
+    is_wanted: bool,
+) -> Result<RestoreChanges, CompareError> {
     let hashes = past.database().view().unwrap().known_hashes();
     let deadline = Instant::now() + Duration::from_secs(60);
     let (from, to) = (&past.database(), &now.database());
     let states = [(from, Some(&*hashes)), (to, None)]
         .map(|(database, hashes)| ComparedState { database, hashes });
-    let (positions, found) = differences(states, Detail::default(), deadline, &|| is_wanted)?;
+    let (positions, found) = differences(states, detail, deadline, &|| is_wanted)?;
     assert_eq!(positions, [past.position(), now.position()]);
     Ok(found.into())
 }
@@ -136,22 +145,69 @@ fn rows_that_pages_do_not_show_are_counted_too() {
 }
 
 #[test]
-fn a_renamed_column_is_told_from_its_added_and_dropped_neighbours() {
-    let both = "CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b TEXT, z INT); INSERT INTO t VALUES (1, 1, 'x', 0), (2, 2, 'y', 0)";
+fn updates_are_unknown_if_it_is_not_certain_which_column_became_which() {
+    let both = "CREATE TABLE t(id INTEGER PRIMARY KEY, a INT, b INT, z TEXT);
+        INSERT INTO t VALUES (1, 1, 10, 'x'), (2, 2, 20, 'y'), (3, 3, 30, 'z')";
+    let rebuilt = |columns: &str, values: &str| {
+        format!(
+            "CREATE TABLE n(id INTEGER PRIMARY KEY, {columns}); INSERT INTO n SELECT id, {values} FROM t;
+             DROP TABLE t; ALTER TABLE n RENAME TO t"
+        )
+    };
+    let altered = |edits: &str| edits.replace("ALTER", "ALTER TABLE t");
     for (since, changed) in [
-        ("ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO c", 0),
-        ("ALTER TABLE t DROP b; ALTER TABLE t ADD c TEXT", 0),
-        ("ALTER TABLE t DROP z; ALTER TABLE t ADD c TEXT", 0),
         (
-            "CREATE TABLE n(id INTEGER PRIMARY KEY, a INT, tier TEXT DEFAULT 'low', c TEXT, z INT);
-             INSERT INTO n(id, a, c, z) SELECT id, a, nullif(b, 'x'), z FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t",
-            1,
+            altered("ALTER RENAME b TO c; UPDATE t SET c = 0 WHERE id = 1"),
+            Some(1),
+        ),
+        (
+            altered("ALTER RENAME a TO c; ALTER RENAME b TO d; ALTER ADD e"),
+            Some(0),
+        ),
+        (
+            altered("ALTER DROP a; UPDATE t SET b = 0 WHERE id = 1"),
+            Some(1),
+        ),
+        (altered("ALTER DROP a; ALTER RENAME b TO c"), None),
+        (altered("ALTER DROP a; ALTER ADD c INT"), None),
+        (
+            rebuilt("aa REAL, b INT, z TEXT", "nullif(a, 1), b, z"),
+            None,
+        ),
+        (
+            rebuilt(
+                "a INT, note INT, c INT NOT NULL DEFAULT 0, z TEXT",
+                "a, NULL, b, z",
+            ),
+            None,
+        ),
+        (
+            rebuilt("a INT, b INT AS (a * a * 10) STORED, z TEXT", "a, z"),
+            Some(2),
         ),
     ] {
-        let (now, past) = states(both, since);
-        let expected = difference("table", "t", SchemaChange::Changed, [0, 0, changed]);
-        assert_eq!(compare(&now, &past, true).unwrap(), [expected], "{since}");
+        // Inserted rows are counted in any case.
+        let (now, past) = states(both, &format!("{since}; INSERT INTO t(id) VALUES (4)"));
+        let found = restore_changes(&now, &past, true).unwrap();
+        let counts = Vec::from_iter(found.differences.iter().map(|it| found.known_counts(it)));
+        assert_eq!(counts, [[Some(1), Some(0), changed]], "{since}");
+        assert_eq!(found.differences[0].rows_changed, changed.unwrap_or(0));
     }
+}
+
+#[test]
+fn a_search_index_that_is_named_differs_if_its_content_is_gone() {
+    let (now, past) = states(
+        "CREATE TABLE docs(text); INSERT INTO docs VALUES ('ebb');
+         CREATE VIRTUAL TABLE search USING fts5(text, content=docs); INSERT INTO search(search) VALUES ('rebuild')",
+        "DROP TABLE docs",
+    );
+    let detail = Detail {
+        table: Some("search"),
+        rows: 0,
+    };
+    let found = changes_in(&now, &past, detail, true).unwrap();
+    assert_eq!(found.uncounted, ["search"]);
 }
 
 #[test]

@@ -147,6 +147,38 @@ async fn past_outlives_two_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transactions_that_a_recovery_abandoned_are_marked() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut node = voter(home.path(), "first");
+    let api = start(&mut node).await;
+    api.create("shop").await;
+    let kept = set(&api, 1).await;
+    let abandoned = set(&api, 2).await;
+    node.stop().await;
+    let mut recovered = voter(home.path(), "second");
+    restore_out_of(&node.data(), &recovered.data(), &["--at", &kept.time]).expect("a restore");
+    let api = start(&mut recovered).await;
+    set(&api, 3).await;
+    let until = format!("until={}", abandoned.bookmark);
+    for (filter, marks) in [
+        ("limit=3", &[false, true, false][..]),
+        (&*until, &[true, false]),
+    ] {
+        let found = api
+            .get(&Api::path(&format!("shop/time_travel/search?{filter}")))
+            .await;
+        let found = &found.expect("an answer").json["result"];
+        let all = found["transactions"].as_array().expect("a list");
+        let found_marks = Vec::from_iter(all.iter().map(|it| it["abandoned"] == true));
+        assert_eq!(
+            (&*found_marks, &found["gaps"]),
+            (marks, &json!([])),
+            "{found}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn undeletion_ignores_a_restore_that_was_given_up() {
     let home = tempfile::tempdir().expect("a directory");
     let mut node = voter(home.path(), "first");
