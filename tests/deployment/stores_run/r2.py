@@ -192,9 +192,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         for name, value in {"content-length": len(content), **headers}.items():
             self.send_header(name, value)
         self.end_headers()
-        self.wfile.write(content)
+        self.wfile.write(b"" if self.command == "HEAD" else content)
 
-    do_GET = do_PUT = do_POST = do_DELETE = serve
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
 
     def log_message(self, *_):
         pass

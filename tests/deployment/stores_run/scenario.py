@@ -40,6 +40,7 @@ class Scenario:
             self.back_up,
             self.erase,
             self.recover_after_clean_stop,
+            self.refill_emptied_bucket,
             self.recover_after_kill,
             self.stop_while_store_hangs,
             self.store.verify,
@@ -97,6 +98,16 @@ class Scenario:
         dated = datetime.datetime.fromisoformat(re.search(r"databases went at (\S+)", report)[1]).timestamp()
         expect(dated > stopped - 1, f"the backup is dated {stopped - dated:.0f} s before the stop")
         return f"after a clean stop, the store alone gives back every write: {self.check()}"
+
+    def refill_emptied_bucket(self):
+        """The next step recovers from what the voter uploads here."""
+        self.wait_for_upload()
+        names = self.store.names()
+        for name in names:
+            until("an object is removed", lambda name=name: self.store.request("DELETE", {}, name) is not None)
+        until("the voter warns", lambda: "may have been emptied" in self.sandbox.log("after-stop"))
+        until("the backup is complete again", lambda: any("/complete." in name for name in self.store.names()))
+        return f"a voter has noticed that all {len(names)} objects were removed, and has made its backup again"
 
     def recover_after_kill(self):
         self.writers.start(PATIENCE)

@@ -55,19 +55,20 @@ class Store:
                 return names
             query["continuation-token"] = page.findtext("{*}NextContinuationToken")
 
-    def request(self, method, query):
-        """Sends a request without a body to the bucket, with AWS's Signature Version 4."""
+    def request(self, method, query, name=None):
+        """Sends a request without a body to the bucket or to one of its objects, with AWS's Signature Version 4."""
+        path = f"/{BUCKET}/{urllib.parse.quote(name)}" if name else f"/{BUCKET}"
         query = urllib.parse.urlencode(sorted(query.items()), quote_via=urllib.parse.quote)
         now, no_body = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256().hexdigest()
         headers = {"host": f"127.0.0.1:{self.port}", "x-amz-content-sha256": no_body, "x-amz-date": now}
         signed, scope = ";".join(headers), f"{now[:8]}/{self.region}/s3/aws4_request"
-        lines = [method, f"/{BUCKET}", query, *(f"{name}:{value}" for name, value in headers.items()), "", signed, no_body]
+        lines = [method, path, query, *(f"{name}:{value}" for name, value in headers.items()), "", signed, no_body]
         text = "\n".join(["AWS4-HMAC-SHA256", now, scope, hashlib.sha256("\n".join(lines).encode()).hexdigest()])
         signature = f"AWS4{self.secret}".encode()
         for part in [*scope.split("/"), text]:
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={self.key}/{scope}, SignedHeaders={signed}, Signature={signature.hex()}"
-        return request(self.port, method, f"/{BUCKET}?{query}".rstrip("?"), headers)
+        return request(self.port, method, f"{path}?{query}".rstrip("?"), headers)
 
 
 class SeaweedFS(Store):

@@ -16,7 +16,7 @@ def until(what, attempt):
 
 
 def request(port, method, target, headers=None):
-    """Sends a request to a port on loopback. Returns the body, and fails unless the status is 200."""
+    """Sends a request to a port on loopback. Returns the body, and fails unless the status is 200 or 204."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
     try:
         connection.request(method, target, headers=headers or {})
@@ -24,7 +24,7 @@ def request(port, method, target, headers=None):
         body = response.read().decode()
     finally:
         connection.close()
-    expect(response.status == 200, f"{method} {target} was answered with {response.status}: {body[:300]}")
+    expect(response.status in (200, 204), f"{method} {target} was answered with {response.status}: {body[:300]}")
     return body
 
 

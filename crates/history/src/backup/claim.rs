@@ -1,10 +1,12 @@
 //! Keeps two cells (Raft groups) from backing up to the same bucket prefix, because a recovery would mix up their backups.
 //!
 //! Before its first upload, a cell claims the prefix by writing its number there. The cluster's first cell (the home cell) writes no
-//! number: a prefix that has backups but no number belongs to it.
+//! number: a prefix that has backups but no number belongs to it. The exception is a prefix that already has objects of the asking
+//! voter: its cell had claimed that prefix, and somebody has emptied it since.
 
 use futures_util::{FutureExt, StreamExt};
 use object_store::ObjectStoreExt;
+use object_store::path::Path;
 use tidemark_protocol::placement::CellId;
 
 use super::object_names::{is_batch, is_complete_marker, is_ends, parse_part_name};
@@ -19,6 +21,10 @@ impl BackupStore {
         let own = cell.to_string();
         for store in self.all() {
             let mut owner = store.owner().await?;
+            let is_of_home = owner == Some(CellId::HOME.to_string());
+            if is_of_home && cell != CellId::HOME && store.has_backup_in(&store.prefix).await? {
+                owner = None;
+            }
             if owner.is_none() && cell != CellId::HOME {
                 match store
                     .put(
@@ -56,7 +62,7 @@ impl BackupStore {
 
     async fn owner(&self) -> Result<Option<String>, BackupError> {
         // List backups before reading the cell number, because another voter may write the number and begin its backup meanwhile.
-        let has_backup = self.has_backup().await?;
+        let has_backup = self.has_backup_in(&self.root).await?;
         let path = self.root.clone().join(CELL_NUMBER_OBJECT);
         let read = async {
             match self.client.get(&path).await {
@@ -72,9 +78,9 @@ impl BackupStore {
         )
     }
 
-    /// Whether a backup exists directly under this store's prefix. Backups under a longer prefix do not count.
-    async fn has_backup(&self) -> Result<bool, BackupError> {
-        let mut listed = self.client.list(Some(&self.root));
+    /// Whether `folder` has objects of a backup that lies directly under this store's prefix. Backups under a longer prefix do not count.
+    async fn has_backup_in(&self, folder: &Path) -> Result<bool, BackupError> {
+        let mut listed = self.client.list(Some(folder));
         loop {
             let next = listed.next().map(Option::transpose);
             let Some(object) = self.with_timeout("list", "", next).await? else {
@@ -112,7 +118,7 @@ mod tests {
         let memory = Arc::new(InMemory::new());
         let store = |prefix: &str| BackupStore::of(Arc::<InMemory>::clone(&memory), prefix.into());
         let back_up = async |store: &BackupStore, cell| {
-            let own = store.within("voter");
+            let own = store.within(&format!("voter-of-{cell}"));
             own.claim(CellId(cell))
                 .await
                 .map_err(|error| error.to_string())?;
@@ -124,6 +130,10 @@ mod tests {
             back_up(&inner, 1).await.unwrap();
             back_up(&outer, 0).await.unwrap();
         }
+        // Somebody empties the prefix, and the running voter uploads again.
+        let number = Path::from("all/weur/cell-number");
+        memory.delete(&number).await.unwrap();
+        back_up(&inner, 1).await.unwrap();
         inner.check_no_home_backup().await.unwrap();
         outer.check_no_home_backup().await.unwrap_err();
         let mut with_eu = store("third");

@@ -66,7 +66,8 @@ struct Https {
 #[async_trait]
 impl HttpService for Https {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let reads_object = request.method() == Method::GET && request.uri().query().is_none();
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let reads_object = is_read && request.uri().query().is_none();
         let may_miss = reads_object || request.method() == Method::DELETE;
         let answer = self.client().await.execute(request).await?;
         if !Refusal::may_be_permanent(answer.status()) {

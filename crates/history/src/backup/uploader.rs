@@ -224,9 +224,14 @@ impl Uploader {
     /// Fails if a store has lost what the last pass uploaded. Further uploads would succeed there, but be of no use.
     pub(super) async fn check_not_emptied(&self) -> Result<(), TaskError> {
         for name in &self.ends_of_pass {
-            // If the store fails, the next upload reports that.
-            if let Ok(false) = self.store.has(name).await {
-                return Err(TaskError::Emptied(name.clone()));
+            match self.store.has(name).await {
+                Ok(true) => {}
+                Ok(false) => return Err(TaskError::Emptied(name.clone())),
+                // Uploads go on, and report it themselves if the store is away.
+                Err(error) => tracing::warn!(
+                    error = with_causes(&error),
+                    "cannot check that the backup is still in its store"
+                ),
             }
         }
         Ok(())

@@ -49,6 +49,35 @@ async fn store_that_replaces_objects_is_refused_at_the_start() {
     );
 }
 
+/// S3 answers a HEAD request without the document that names the error.
+#[tokio::test]
+async fn missing_object_in_a_bucket_is_no_refusal() {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", "mock"),
+        ("AWS_SECRET_ACCESS_KEY", "mock"),
+        ("AWS_ENDPOINT_URL", &endpoint),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let store =
+        BackupStore::locate(Folder::new("s3://bucket/a"), &variables.into(), None, None).unwrap();
+    tokio::spawn(async move {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        while lines
+            .next_line()
+            .await
+            .unwrap()
+            .is_some_and(|it| !it.is_empty())
+        {}
+        let answer = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
+        lines.get_mut().write_all(answer).await.unwrap();
+    });
+    assert!(!store.has("complete").await.unwrap());
+}
+
 #[test]
 fn invalid_url_is_refused_and_named() {
     for (url, why) in [
