@@ -27,7 +27,8 @@ mod stays;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use tidemark_catalogue::moves::recovery::Stay;
+use tidemark_catalogue::erasures;
+use tidemark_catalogue::moves::recovery::{Content, Stay};
 use tidemark_catalogue::registry::RegistryRow;
 use tidemark_catalogue::settings::{self, LOST, remove_setting};
 use tidemark_protocol::placement::{CellId, CellState};
@@ -228,7 +229,15 @@ impl Operations {
         }
         let cells = recovered.keys().copied().collect();
         for (uuid, (registered, stays)) in known {
-            let decision = decide(stays, registered.as_ref(), &cells, vanished);
+            let is_held = stays.iter().any(|it| it.content == Content::Held);
+            let mut decision = decide(stays, registered.as_ref(), &cells, vanished);
+            // What an erased database lacks is no loss. It is reported only if a recovery has brought it back.
+            if !is_held
+                && !decision.report.is_empty()
+                && erasures::is_erased(&*self.cluster.voter, uuid).await?
+            {
+                decision.report.clear();
+            }
             for line in &decision.report {
                 registry.add_to_reports(term, recovered, line).await?;
             }

@@ -165,7 +165,7 @@ fn explain_unknown(name: &str, remains: &SourceSet<'_>, names: &SearchResult<'_>
             deletion.entry.uuid
         ),
         None if remains.has_erased(name) => format!(
-            "there was no database '{name}' then. One of that name was erased, so nothing can bring it back"
+            "the catalogue lists no database '{name}'. One of that name was erased, so nothing can bring it back"
         ),
         None => format!("there was no database '{name}' then"),
     }

@@ -96,7 +96,7 @@ impl Primary {
     pub(super) async fn remains(&self, erasure: &Erasure) -> Result<Remains, Failure> {
         let (mut remains, ids) = (Remains::default(), &erasure.local_ids);
         let named =
-            |backup: &str, store: &BackupStore| format!("backup {backup} in '{}'", store.address());
+            |backup: &str, store: &BackupStore| format!("backup {backup} in {}", store.address());
         if let (Some(archive), Some(store)) = (&self.history.archive, &self.config.backup) {
             remains.backup = Some(named(&archive.backup_name().await.map_err(failed)?, store));
         }

@@ -15,14 +15,10 @@ async fn post(api: &Api, path: &str, body: &'static str) {
     assert_eq!(reply.status, 200, "{path}: {}", reply.text);
 }
 
+/// Runs `tidemark recover`. Returns whether it succeeded, and all that it printed.
 async fn recover(words: &[&str]) -> (bool, String) {
-    run(&[&["recover"], words].concat()).await
-}
-
-/// Runs the program. Returns whether it succeeded, and all that it printed.
-async fn run(words: &[&str]) -> (bool, String) {
     let mut command = Command::new(node_program());
-    let ran = program::run(command.args(words), wait::SOON).await;
+    let ran = program::run(command.arg("recover").args(words), wait::SOON).await;
     let ran = ran.expect("run the program");
     (ran.success(), format!("{}{}", ran.out, ran.err))
 }
@@ -76,18 +72,16 @@ async fn recover_neither_offers_nor_writes_an_erased_database() {
             "{path}"
         );
     }
-    let status = [
-        "db",
-        "erase",
-        &uuid,
-        "--status",
-        "--wait",
-        "1m",
-        "--url",
-        &recovered.url(),
-    ];
-    let (succeeded, report) = run(&status).await;
-    assert!(succeeded && report.contains("nothing is left"), "{report}");
+    let erasure = api.get(&format!("/tidemark/v1/erasures/{uuid}")).await;
+    assert_eq!(
+        erasure.expect("an answer").json["result"]["is_erased"],
+        true
+    );
+    let history = recovered.data().join("archive").join(&uuid);
+    wait::soon("the inherited history is removed", async || {
+        (!history.exists()).then_some(())
+    })
+    .await;
     api.create("tenant").await;
     recovered.stop().await;
 
