@@ -119,7 +119,10 @@ fn row_text(RowDifference { key, before, after }: &RowDifference) -> String {
     let (sign, values) = match (before, after) {
         (Some(before), Some(after)) => {
             let pairs = before.iter().zip(after);
-            let changes = pairs.map(|(old, (_, new))| format!("{} → {new}", assignment(old)));
+            let changes = pairs.map(|(old, new)| match old.0 == new.0 {
+                true => format!("{} → {}", assignment(old), new.1),
+                false => format!("{} → {}", assignment(old), assignment(new)),
+            });
             ('~', Vec::from_iter(changes))
         }
         (Some(before), None) => ('-', Vec::from_iter(before.iter().map(assignment))),

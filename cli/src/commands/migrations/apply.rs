@@ -372,7 +372,8 @@ impl Migration {
         if let Some(harm) = failure_texts::why_check_drops_failed(refusal) {
             return anyhow!(
                 "{name} was rolled back: {harm}. To keep the rows that refer to a rebuilt table, begin the file with \
-                 `PRAGMA foreign_keys=OFF;` and copy none of them back. To apply it as it is, give --skip-row-check {name}"
+                 `PRAGMA foreign_keys=OFF;` and copy none of them back. If they should go or get other references, make that \
+                 change before the drop. To apply it as it is, give --skip-row-check {name}, unless the database has drop protection"
             );
         }
         let location = failure_texts::split_location(refusal);
