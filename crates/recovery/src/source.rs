@@ -240,8 +240,8 @@ impl Source {
         self.ends = ends;
         for jurisdiction in fetch.elsewhere() {
             workspace.note(format!(
-                "{}: databases of jurisdiction {jurisdiction} are backed up to a store of their own, which is not among \
-                 the sources: name it with --backup-jurisdiction",
+                "{}: databases of jurisdiction {jurisdiction} are backed up to a store of their own, and no source has \
+                 any of them. Name that store with --backup-jurisdiction. If you have, it has no such database any more",
                 self.name
             ));
         }
