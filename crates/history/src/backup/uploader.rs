@@ -7,7 +7,7 @@
 //!    bytes that the local files could lose in a power failure.
 //! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]). Their time dates the backup, so an idle
 //!    voter sends an empty list now and then.
-//! 4. Each minute it checks that the last pass's list of all positions is still in each store. If not, it begins anew.
+//! 4. Each minute, before a pass and at a stop, it checks that one of its objects is still in each store. If not, it begins anew.
 //! 5. When the voter stops, the uploader sends the new bytes at once ([`super::finish`]).
 //!
 //! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
@@ -122,8 +122,8 @@ pub(super) struct Uploader {
     batches: u64,
     /// Counts the rounds that uploaded an `ends` object.
     rounds: u64,
-    /// The `ends` objects of the last pass, one for each store. They stay until the next pass.
-    ends_of_pass: Vec<String>,
+    /// By the prefix of each store, the first `ends` object that it got since the last pass's final round. Only a pass removes that.
+    watched: BTreeMap<String, String>,
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     last_round: Instant,
@@ -183,7 +183,7 @@ impl Uploader {
             run: format!("{began_ms:016x}-{unique:08x}"),
             batches: 0,
             rounds: 0,
-            ends_of_pass: Vec::new(),
+            watched: BTreeMap::new(),
             batch_bytes: 0,
             last_round: Instant::now(),
             last_dated: Instant::now(),
@@ -212,18 +212,21 @@ impl Uploader {
             let is_erased = self.archive.backup_erasure().await? >= self.erased.number;
             while passed.elapsed() < self.next_pass_delay(is_erased) {
                 self.wait_for_round().await;
-                self.upload_changes().await?;
-                if checked.elapsed() >= CHECK_EVERY {
+                let is_stopping = self.archive.upload_status().stopping.is_cancelled();
+                if is_stopping || checked.elapsed() >= CHECK_EVERY {
                     self.check_not_emptied().await?;
                     checked = Instant::now();
                 }
+                self.upload_changes().await?;
             }
+            // A pass would upload the files again, but not the objects that name the store's key and cell.
+            self.check_not_emptied().await?;
         }
     }
 
-    /// Fails if a store has lost what the last pass uploaded. Further uploads would succeed there, but be of no use.
+    /// Fails if a store has lost what was uploaded to it. Further uploads would succeed there, but be of no use.
     pub(super) async fn check_not_emptied(&self) -> Result<(), TaskError> {
-        for name in &self.ends_of_pass {
+        for name in self.watched.values() {
             match self.store.has(name).await {
                 Ok(true) => {}
                 Ok(false) => return Err(TaskError::Emptied(name.clone())),
@@ -336,6 +339,7 @@ impl Uploader {
         });
         // Upload the coverage file and all last positions again, because the old objects that have them will be removed.
         self.coverage = Bytes::new();
+        self.watched.clear();
         self.upload_round(true).await?;
         if !stored.is_complete {
             self.create(COMPLETE, Bytes::new()).await?;
@@ -445,10 +449,7 @@ impl Uploader {
             self.coverage = coverage;
         }
         self.send("", own).await?;
-        let sent = self.send_ends(ends, is_complete && is_date_due).await?;
-        if all {
-            self.ends_of_pass = sent;
-        }
+        self.send_ends(ends, is_complete && is_date_due).await?;
         if is_complete {
             if self.left_out.is_empty() {
                 self.archive.save_upload_progress(now_ms).await?;
@@ -524,20 +525,14 @@ impl Uploader {
 
     /// Uploads the histories' last positions. The main store gets all of them, so a restore detects if another store lags. A
     /// jurisdiction's store gets those of its databases, because it can be read alone. With `even_empty`, every store gets an object.
-    /// Returns the names of the objects.
-    async fn send_ends(
-        &mut self,
-        ends: Ends,
-        even_empty: bool,
-    ) -> Result<Vec<String>, BackupError> {
+    async fn send_ends(&mut self, ends: Ends, even_empty: bool) -> Result<(), BackupError> {
         if even_empty {
             self.last_dated = self.last_round;
         } else if ends.positions.is_empty() {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let name = ends::name(&self.run, self.rounds, &ends);
         self.rounds += 1;
-        let mut names = Vec::new();
         for jurisdiction in self.store.jurisdictions.keys() {
             let prefix = name_prefix(Some(jurisdiction));
             let is_there = |it: &Option<String>| it.as_ref() == Some(&prefix);
@@ -547,12 +542,12 @@ impl Uploader {
             if even_empty || !own.positions.is_empty() {
                 let name = format!("{prefix}{name}");
                 self.create(&name, own.encode().into()).await?;
-                names.push(name);
+                self.watched.entry(prefix).or_insert(name);
             }
         }
         self.create(&name, ends.encode().into()).await?;
-        names.push(name);
-        Ok(names)
+        self.watched.entry(String::new()).or_insert(name);
+        Ok(())
     }
 
     fn next_batch(&self) -> String {

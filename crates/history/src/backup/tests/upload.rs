@@ -193,6 +193,29 @@ async fn store_that_was_emptied_is_noticed_and_filled_again() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn store_of_a_jurisdiction_is_watched_from_its_first_database() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let of_us = sound(&Arc::default(), None);
+    let store = BackupStore {
+        jurisdictions: [("us".to_owned(), of_us.clone())].into(),
+        ..sound(&Arc::default(), None)
+    };
+    let uploader = Uploader::new(voter.clone(), Arc::clone(&voter.archive), &store);
+    let mut uploader = uploader.await.unwrap();
+    uploader.run_full_pass().await.unwrap();
+    voter.write(&voter.create(Some("us")).await, TABLE).await;
+    uploader.upload_changes().await.unwrap();
+    uploader.check_not_emptied().await.unwrap();
+
+    let objects = of_us.list().await.unwrap().into_iter();
+    of_us
+        .remove(&Vec::from_iter(objects.map(|(name, _)| name)))
+        .await;
+    uploader.check_not_emptied().await.unwrap_err();
+}
+
 /// Store requests cost money, and an operator may have ten thousand databases but write to only ten.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_to_the_store_are_as_many_however_many_databases_are_idle() {
