@@ -50,7 +50,7 @@ use self::misses::Misses;
 pub(crate) use self::placing::{on_listed, on_unlisted};
 use self::settings::Settings;
 use self::table::{OnDemandCopy, Table};
-pub(crate) use self::upkeep::{prepare, run};
+pub(crate) use self::upkeep::{prepare, run, wait_for_positions};
 use crate::copy::DatabaseCopy;
 
 #[derive(Debug, Default)]

@@ -69,7 +69,7 @@ impl Replica {
     /// Opens what is on disk and starts to follow, even if no source can be reached.
     ///
     /// Returns once the catalogue was read. With a usable catalogue, or stored settings, the node is ready. The other databases open in the background,
-    /// and their reads wait.
+    /// and their reads wait. Reads do not wait for a copy on demand, so the start does, for a few seconds at most.
     // Boxed: an `async fn`, with all tasks that it spawns, would be compiled again in each crate that awaits it.
     #[inline(never)]
     pub fn start(
@@ -169,6 +169,7 @@ impl Replica {
         replica.spawn("check the copies", audit(shared(), age, stop()));
         let client = StreamClient::new(shared(), Arc::clone(&state.own));
         replica.spawn("follow the leader", client.run(stop()));
+        demand::wait_for_positions(&state).await;
         Ok(replica)
     }
 

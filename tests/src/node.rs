@@ -241,6 +241,12 @@ impl Node {
         self.process = Some(process);
     }
 
+    /// Sets a fail point from the next start on, before the node does anything.
+    pub fn set_point_at_start(&mut self, point: &Point) {
+        let variable = points::AT_START.to_owned();
+        self.variables.push((variable, point.to_string()));
+    }
+
     /// Sets a fail point in the running process. Waits until the process has confirmed that, or has crashed.
     pub async fn set_point(&mut self, point: &Point) {
         let ack_line = points::ack_line(point);

@@ -17,7 +17,7 @@ pub(crate) const VARIABLE: &str = "POINTS_FROM";
 /// The value of [`VARIABLE`].
 pub(crate) const STDIN: &str = "stdin";
 /// The environment variable with the fail points to set before the node starts.
-const AT_START: &str = "POINT_AT_START";
+pub(crate) const AT_START: &str = "POINT_AT_START";
 
 /// A fail point, and what a node does there.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidemark_engine::claimed_position;
 use tidemark_protocol::{LocalId, Seq};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::files::{self, StoredListing};
 use super::table::{Leftover, OnDemandCopy, Table};
@@ -21,6 +21,8 @@ use crate::state::ReplicaState;
 const TICK: Duration = Duration::from_secs(1);
 /// How often pins are looked up, and the copies of an unreachable cell.
 const LOOKUP_EVERY: Duration = Duration::from_secs(60);
+/// The longest that a start waits for the stored copies to open.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn lookup_interval(state: &ReplicaState) -> Duration {
     LOOKUP_EVERY.min(state.config.copies_idle)
@@ -48,6 +50,21 @@ pub(crate) async fn prepare(state: &Arc<ReplicaState>) -> io::Result<()> {
         load(state).await?;
     }
     Ok(())
+}
+
+/// Waits until the loaded copies know their positions. Until then they do not serve, and their cell may be unreachable.
+pub(crate) async fn wait_for_positions(state: &ReplicaState) {
+    let watch = |held: &OnDemandCopy| Some(held.followed.as_ref()?.copy.watch_status());
+    let statuses = Vec::from_iter(state.demand.table.read().all().filter_map(watch));
+    let is_settled = |it: &Status| it.position.is_some() || it.condition != Condition::Opening;
+    let all = async {
+        for mut status in statuses {
+            drop(status.wait_for(is_settled).await);
+        }
+    };
+    if timeout(OPENING_TIMEOUT, all).await.is_err() {
+        tracing::info!("some copies on demand are still opening, and their reads are forwarded");
+    }
 }
 
 fn can_load(state: &ReplicaState) -> bool {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Node, Reply, flip_bit, wait};
+use tidemark_tests::{Api, Cells, Node, Point, Reply, flip_bit, wait};
 
 use crate::node_program;
 
@@ -158,8 +158,12 @@ async fn replica_holds_what_is_read_and_allowed_and_restarts_without_its_cell() 
     assert!(is_local(&bounded().ok().await, "new"));
     cluster.voters[0][0].kill();
     replica.kill();
+    // The first read after the start finds the copy, even if the disk is slow.
+    replica.set_point_at_start(&Point::Set {
+        name: "replica::before_begin",
+        actions: "sleep(1000)",
+    });
     start(replica).await;
-    until_metric(replica, "copies_serving", 1).await;
     assert!(is_local(&read(replica, "shop", &bookmark).await, "new"));
     let unproved = bounded()
         .header("tidemark-deadline", "200ms")

@@ -32,6 +32,7 @@ pub(super) enum OpenFailure {
 impl Applier {
     /// Reports the copy's position to the source. Opens the files only if they do not record it.
     pub(super) fn on_begin(&mut self, copy: &Arc<DatabaseCopy>) {
+        fail::fail_point!("replica::before_begin");
         let claimed = (self.id != LocalId::CATALOGUE)
             .then(|| claimed_position(&copy.directory(), self.id))
             .flatten();

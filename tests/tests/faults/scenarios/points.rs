@@ -91,6 +91,8 @@ const TENANTS: &[&str] = &[
 ];
 /// The simulation has the test of this point.
 const CLOCK: &[&str] = &["sabotage::clock"];
+/// The test of a restart in `cells::on_demand` slows a replica down at this point.
+const OPENING: &[&str] = &["replica::before_begin"];
 /// Fail points that lengthen a node's timeouts at its start. `large` and `overload` use them.
 const TIMEOUTS: &[&str] = &[
     "primary::long_timeouts",
@@ -425,7 +427,7 @@ fn every_point_has_its_test() {
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
         REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TENANTS,
-        CLOCK, TIMEOUTS,
+        CLOCK, OPENING, TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(
