@@ -79,6 +79,8 @@ await visit(url, { program, height: 660 }, async (page) => {
   await take(page, "slow");
   await elsewhere(url, "sample", "DROP TABLE order_lines");
   await elsewhere(url, "sample", "UPDATE products SET cents = cents + 10 WHERE id < 13");
+  // The list of tables does not follow the changes of other clients.
+  await page.reload();
   await openPage(page, "history");
   await page.click('#timeline a:has-text("dropped table")');
   await shows(page, "#differences", "dropped");
