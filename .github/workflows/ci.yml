@@ -1,5 +1,5 @@
-# Each change gets the quick tests and the lints. Each night the whole gate runs with a new seed, the decoders are fuzzed, and
-# the dependencies are checked for advisories.
+# Each change gets the crates' tests, the suite `cluster`, the checks of licences and of the borders between crates, and the lints.
+# Each night the whole gate runs with a new seed, the decoders are fuzzed, and the dependencies are checked for advisories.
 name: CI
 
 on:
@@ -31,10 +31,7 @@ jobs:
     name: Quick tests and lints
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    env:
-      TIDEMARK_SEED: 7
-      PROPTEST_RNG_SEED: 7
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
         with:
@@ -42,8 +39,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup toolchain install "$RUST" --profile minimal --component clippy,rustfmt && rustup default "$RUST"
       - uses: Swatinem/rust-cache@v2
-      - run: cargo fmt --all --check
-      - run: cargo test --locked --workspace --lib --test it -- --test-threads 4
+      # The suite `cluster` compares answers with the program sqlite3, and uses curl.
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq --no-install-recommends sqlite3 curl
+      - run: .ci/run quick
       - run: .ci/run lints
 
   gate:
