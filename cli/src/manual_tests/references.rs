@@ -48,8 +48,8 @@ fn markdown(text: &str) -> String {
     written
 }
 
-/// Returns the row of a table that explains an argument.
-fn row(argument: &Arg) -> String {
+/// Returns an argument's name as it is typed, and its meaning in Markdown.
+fn describe(argument: &Arg) -> (String, String) {
     let short = argument.get_short().map(|short| format!("-{short},"));
     let long = argument.get_long().map(|long| format!("--{long}"));
     let takes_value = argument.get_action().takes_values();
@@ -72,18 +72,43 @@ fn row(argument: &Arg) -> String {
     if let Some(variable) = argument.get_env().filter(|_| !argument.is_hide_env_set()) {
         write!(text, " [env: {}]", variable.display()).unwrap();
     }
-    format!("| `{name}` | {} |\n", markdown(&text))
+    (name, markdown(&text))
 }
 
-fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let is_shown = |it: &&Arg| !it.is_hide_set() && !it.get_id().as_str().starts_with("help");
-    match String::from_iter(arguments.filter(is_shown).map(row)) {
-        rows if rows.is_empty() => rows,
-        rows => format!("\n| argument | meaning |\n|---|---|\n{rows}"),
+fn is_shown(argument: &Arg) -> bool {
+    !argument.is_hide_set() && !argument.get_id().as_str().starts_with("help")
+}
+
+/// The anchor of the command under which each flag is explained, by the flag's name and meaning.
+type Explained = BTreeMap<(String, String), String>;
+
+/// Explains a command's arguments. A flag that an earlier command has with the same meaning gets only a link.
+fn write_arguments(command: &Command, explained: &mut Explained, page: &mut String) {
+    let anchor = command.get_bin_name().unwrap().replace(' ', "-");
+    let mut items = String::new();
+    let mut links = Vec::new();
+    for argument in command.get_arguments().filter(|it| is_shown(it)) {
+        let description = describe(argument);
+        let place = match argument.get_help_heading() {
+            Some("Connection") => Some("connect-to-a-node"),
+            _ => explained.get(&description).map(String::as_str),
+        };
+        if let Some((flag, place)) = argument.get_long().zip(place) {
+            links.push(format!("[`--{flag}`](#{place})"));
+        } else {
+            writeln!(items, "- `{}`: {}", description.0, description.1).unwrap();
+            explained.insert(description, anchor.clone());
+        }
+    }
+    if !items.is_empty() {
+        write!(page, "\n{items}").unwrap();
+    }
+    if !links.is_empty() {
+        write!(page, "\nShared flags: {}.\n", links.join(", ")).unwrap();
     }
 }
 
-fn write_commands(parent: &Command, depth: usize, page: &mut String) {
+fn write_commands(parent: &Command, depth: usize, explained: &mut Explained, page: &mut String) {
     for command in parent.get_subcommands() {
         let name = command.get_name();
         if command.is_hide_set() || name == "help" || NODES.contains(&name) {
@@ -91,29 +116,26 @@ fn write_commands(parent: &Command, depth: usize, page: &mut String) {
         }
         let (level, title) = ("#".repeat(depth), command.get_bin_name().unwrap());
         let about = markdown(&command.get_about().unwrap().to_string());
+        write!(page, "\n{level} {title}\n\n{about}.\n").unwrap();
         let usage = command.clone().render_usage().to_string();
-        let usage = usage.trim_start_matches("Usage: ");
-        write!(
-            page,
-            "\n{level} {title}\n\n{about}.\n\n```text\n{usage}\n```\n"
-        )
-        .unwrap();
-        let (connection, own): (Vec<_>, Vec<_>) = command
-            .get_arguments()
-            .partition(|it| it.get_help_heading() == Some("Connection"));
-        *page += &table(own.into_iter());
-        let flags = connection.iter().filter_map(|it| it.get_long());
-        let flags = Vec::from_iter(flags.map(|flag| format!("`--{flag}`")));
-        if !flags.is_empty() {
-            write!(
-                page,
-                "\nIt [connects](#connect-to-a-node) with {}.\n",
-                flags.join(", ")
-            )
-            .unwrap();
+        let usage = usage
+            .trim_start_matches("Usage: ")
+            .replace(" [OPTIONS]", "");
+        if usage.trim_end_matches(" <COMMAND>") != title {
+            write!(page, "\n`{usage}`\n").unwrap();
         }
-        write_commands(command, depth + 1, page);
+        write_arguments(command, explained, page);
+        write_commands(command, depth + 1, explained, page);
     }
+}
+
+/// Returns a setting's row. It leaves out the variable if that follows from the flag, as the page's introduction says.
+fn row_of_setting(argument: &Arg) -> String {
+    let (name, meaning) = describe(argument);
+    let flag = argument.get_long().unwrap();
+    let variable = flag.to_uppercase().replace('-', "_");
+    let meaning = meaning.replace(&format!(" [env: TIDEMARK_{variable}]"), "");
+    format!("| `{name}` | {meaning} |\n")
 }
 
 #[test]
@@ -121,7 +143,7 @@ fn list_of_commands_is_current() {
     let mut program = help::command();
     program.build();
     let mut page = String::new();
-    write_commands(&program, 2, &mut page);
+    write_commands(&program, 2, &mut Explained::new(), &mut page);
     check("commands.md", &page);
 }
 
@@ -129,18 +151,17 @@ fn list_of_commands_is_current() {
 fn list_of_settings_is_current() {
     let mut program = help::command();
     program.build();
-    let arguments = Vec::from_iter(program.find_subcommand(NODES[0]).unwrap().get_arguments());
+    let arguments = program.find_subcommand(NODES[0]).unwrap().get_arguments();
+    let arguments = Vec::from_iter(arguments.filter(|it| is_shown(it)));
     let mut page = String::new();
     for group in arguments.chunk_by(|a, b| a.get_help_heading() == b.get_help_heading()) {
-        let rows = table(group.iter().copied());
-        if !rows.is_empty() {
-            write!(
-                page,
-                "\n## {}\n{rows}",
-                group[0].get_help_heading().unwrap()
-            )
-            .unwrap();
-        }
+        let heading = group[0].get_help_heading().unwrap();
+        write!(
+            page,
+            "\n## {heading}\n\n| argument | meaning |\n|---|---|\n"
+        )
+        .unwrap();
+        page.extend(group.iter().copied().map(row_of_setting));
     }
     check("settings.md", &page);
 }
