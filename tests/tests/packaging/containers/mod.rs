@@ -128,7 +128,7 @@ async fn region_is_cut_off(cluster: &Cluster<'_>, oc: &Client, weur: &Client) {
     assert_eq!(n, 3);
 }
 
-/// `docs/run/backup.md` says that the files of a stopped replica are ordinary databases.
+/// `docs/reference/recovery.md` says that the files of a stopped replica are ordinary databases.
 async fn backup_is_a_copy(cluster: &Cluster<'_>) {
     if !sqlite3::available() {
         return;
