@@ -131,12 +131,19 @@ async fn printed_lines_work_as_they_stand_and_data_stays() {
     dev.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn demonstration_of_the_readme_runs_as_printed() {
+/// Returns the README's blocks of code in this language.
+fn readme_blocks(language: &str) -> Vec<&'static str> {
     const README: &str = include_str!("../../../README.md");
 
-    let blocks = README.split("```console\n").skip(1);
-    let blocks: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    let blocks = README.split("```").skip(1).step_by(2);
+    blocks
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demonstration_of_the_readme_runs_as_printed() {
+    let blocks = readme_blocks("console");
     assert_eq!(blocks[0], "cargo tidemark\n");
     if !tidemark_skip::is_installed("curl") {
         return;
@@ -144,32 +151,57 @@ async fn demonstration_of_the_readme_runs_as_printed() {
     let directory = tempfile::tempdir().expect("make a temporary directory");
     let port = free_ports(3);
     let dev = Dev::start(directory.path(), port).await;
-    let here = |block: &str| {
-        block
+    let run = |lines: &str| {
+        let lines = lines
             .replace(":8788", &format!(":{}", port + 1))
             .replace(":8789", &format!(":{}", port + 2))
-            .replace("cargo tidemark", node_program())
+            .replace("cargo tidemark", node_program());
+        shell(&format!("set -euo pipefail\n{lines}"))
     };
+    let answer = readme_blocks("json")[0].trim_end();
+    let shown = run(blocks[1]);
+    assert!(shown.contains(answer), "{shown}");
+
+    // Asia is cut off during the write. So it still gives the old answer, and only the bookmark makes it wait for the new one.
+    let (write, read) = blocks[2]
+        .trim_end()
+        .rsplit_once('\n')
+        .expect("two commands");
     let data = directory.path().join("data");
-    let script =
-        here(blocks[1]).replace(" APAC\n", &format!(" APAC --data '{}'\n", data.display()));
-    let shown = shell(&format!("set -euo pipefail\n{script}"));
-    let answers = Vec::from_iter(shown.split("\"customers\":").skip(1));
-    let [stale, fresh] = answers[..] else {
-        panic!("{shown}");
+    let link = |action| {
+        format!(
+            "cargo tidemark dev {action} APAC --data '{}'",
+            data.display()
+        )
     };
-    assert!(
-        stale.starts_with("1000") && fresh.starts_with("1001"),
-        "{shown}"
-    );
-    let by_asia = "\"served_by_region\":\"APAC\"";
-    assert!(
-        stale.contains(by_asia) && fresh.contains(by_asia),
-        "{shown}"
-    );
-    let typed = "SELECT city FROM customers WHERE name = 'Ada Lovelace';";
-    let shown = shell(&format!("echo \"{typed}\" | {}", here(blocks[2])));
-    assert!(shown.contains("London"), "{shown}");
+    let (cut, heal) = (link("cut"), link("heal"));
+    let shown = run(&[&cut, write, blocks[1], &heal, read].join("\n"));
+    assert!(shown.contains(answer), "{shown}");
+    assert!(shown.contains("[[1001]]"), "{shown}");
+    dev.stop().await;
+}
+
+/// The README's program, with the node's address as a parameter.
+#[rustfmt::skip]
+async fn program_of_the_readme(url: &str) -> Result<(), tidemark_client::Error> {
+    let client = tidemark_client::Client::builder(url).build()?;
+    let session = client.database("sample").session(tidemark_client::SessionStart::Unconstrained);
+    session.prepare("UPDATE customers SET city = ? WHERE id = 1").bind("Tokyo").run().await?;
+    let city = session.prepare("SELECT city FROM customers WHERE id = 1").first::<String>().await?;
+    assert_eq!(city.as_deref(), Some("Tokyo"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_program_of_the_readme_reads_its_write() {
+    let printed = readme_blocks("rust")[0].replace("\"http://127.0.0.1:8789\"", "url");
+    let indented = printed.trim_end().replace('\n', "\n    ");
+    assert!(include_str!("dev.rs").contains(&indented), "{printed}");
+    let directory = tempfile::tempdir().expect("make a temporary directory");
+    let port = free_ports(3);
+    let dev = Dev::start(directory.path(), port).await;
+    let ran = program_of_the_readme(&format!("http://127.0.0.1:{}", port + 2)).await;
+    ran.expect("the README's program works");
     dev.stop().await;
 }
 
