@@ -8,7 +8,7 @@ use tidemark_host::DiskPath;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::value::without_params;
-use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Seq, Statement, ValueRef};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Statement, ValueRef};
 
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::genesis;
@@ -152,8 +152,9 @@ impl Database {
         sink: &mut S,
     ) -> Result<Position, ReadError> {
         let shared = &self.shared;
-        let position = shared.read_position().filter(|_| !shared.is_damaged());
-        let position = position.ok_or_else(|| shared.damaged_error())?;
+        if shared.is_damaged() {
+            return Err(shared.damaged_error());
+        }
         if self.readers.last_use.get().is_none()
             && let Some(read) = self.read_on_shared(permit, statements, control, sink)
         {
@@ -165,9 +166,10 @@ impl Database {
             .acquire(shared, control)
             .map_err(|error| read_error(RunError::Storage(error), shared, control))?
             .ok_or(ReadError::Busy { readers_max })?;
+        let pinned = reader.wal().pin();
+        let position = pinned.map_err(|_| shared.damaged_error())?.position;
         let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
-        // A statement that read no page has the same result at any position.
-        let position = reader.position().unwrap_or(position);
+        reader.wal().unpin();
         if ended.is_err() || matches!(ran, Err(RunError::Storage(_))) {
             reader.close();
         }
@@ -191,7 +193,8 @@ impl Database {
         let shared = &self.shared;
         let (snapshot, schema) = schema_to_share(shared, &self.readers.last_use, statements, sink)?;
         let (pool, position) = (schema.pool()?, snapshot.position());
-        let wal = Arc::new(Mutex::new(ReaderWal::pinned(Arc::clone(shared), snapshot)));
+        let wal = ReaderWal::for_shared(Arc::clone(shared), snapshot);
+        let wal = Arc::new(Mutex::new(wal));
         let sql = pool.take(shared, wal.clone(), Access::Read).ok()?;
         let mut reader = Reader { sql, wal };
         let (ran, ended) = read_on(&mut reader, shared, permit, statements, control, sink);
@@ -281,7 +284,7 @@ fn prepare_directory(directory: &DiskPath) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Runs the statements in a transaction of their own. Returns their result, and that of ending the transaction.
+/// Runs the statements on the pinned snapshot, in a transaction of their own. Returns their result, and that of ending the transaction.
 pub(crate) fn read_on<S: ResultSink>(
     reader: &mut Reader,
     shared: &Shared,
@@ -290,10 +293,9 @@ pub(crate) fn read_on<S: ResultSink>(
     control: &Control,
     sink: &mut S,
 ) -> (Result<(), RunError>, Result<(), EngineError>) {
-    if let Err(error) = reader.sql.load_schema() {
+    if let Err(error) = reader.load_schema(control) {
         return (Err(error), Ok(()));
     }
-    reader.clear_snapshot();
     let is_single = Sql::is_single(statements);
     if !is_single && let Err(error) = reader.sql.begin_read() {
         return (Err(RunError::Storage(error)), Ok(()));
@@ -313,17 +315,14 @@ pub(crate) fn run_on<S: ResultSink>(
     (control, stays_open): (&Control, bool),
     sink: &mut S,
 ) -> Result<(), RunError> {
-    let Reader { sql, wal } = reader;
-    let snapshot_info = || wal.lock().ok().and_then(|wal| wal.snapshot_info());
+    let pinned = reader
+        .wal()
+        .pinned()
+        .expect("the caller has pinned a snapshot");
+    let sql = &mut reader.sql;
     let options = RunOptions {
-        pages_known: &|| {
-            snapshot_info().map_or_else(|| shared.pages(), |snapshot_info| snapshot_info.pages)
-        },
-        seq_known: &|| {
-            let position =
-                snapshot_info().map_or_else(|| shared.position(), |at| Some(at.position));
-            position.map_or(Seq::ZERO, |position| position.seq)
-        },
+        pages_known: &|| pinned.pages,
+        seq_known: &|| pinned.position.seq,
         stays_open,
         ..RunOptions::new(Access::Read, Rules::Request, control)
     };
@@ -362,7 +361,7 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
             steps_max: control.steps_max.unwrap_or_default(),
         },
         RunError::Deadline => ReadError::Deadline,
-        // The database's position became unknown during the read, so no snapshot could be taken.
+        // The database's position is unknown, so no snapshot could be taken.
         RunError::Storage(_) if shared.position().is_none() => shared.damaged_error(),
         RunError::Storage(error) => error.into(),
     }

@@ -276,14 +276,37 @@ impl Owner {
             let ran = self.run_transaction(input, (base.seq, rights), control, sink);
             self.end_transaction(ran, control)
         });
-        let sealed = sealed.inspect_err(|_| sink.reset())?;
+        sealed
+            .and_then(|sealed| self.admit_and_record(base, sealed, stamp, sink.recorded()))
+            .inspect_err(|_| sink.reset())
+    }
+
+    /// Makes the record of what SQLite has committed into the overlay, unless it is refused.
+    fn admit_and_record(
+        &mut self,
+        base: Position,
+        sealed: Sealed,
+        stamp: &Stamp,
+        answer: &[u8],
+    ) -> Result<Option<Transaction>, ExecuteError> {
         let Some((pages, pages_after, purpose)) = sealed else {
             return Ok(None);
         };
-        self.admit(&pages, pages_after, Some(purpose))
-            .and_then(|()| self.record(base, pages, pages_after, stamp, sink.recorded()))
-            .map(Some)
-            .inspect_err(|_| sink.reset())
+        let recorded = self
+            .admit(&pages, pages_after, Some(purpose))
+            .and_then(|()| self.record(base, pages, pages_after, stamp, answer));
+        match &recorded {
+            Ok(made) => self.sql.settle(base.checksum, made.header().next.checksum),
+            Err(_) => self.drop_commit()?,
+        }
+        recorded.map(Some)
+    }
+
+    /// Drops a transaction that SQLite has committed, and that gets no record.
+    fn drop_commit(&mut self) -> Result<(), EngineError> {
+        self.sql.mark_outdated();
+        self.lock()?.drop_sealed();
+        Ok(())
     }
 
     /// Checks that a transaction may begin, gives it the size limit of a request, and returns its base position.
@@ -304,6 +327,9 @@ impl Owner {
     /// Rolls back the interactive transaction, or the one that a request left open when it panicked, perhaps in its sink.
     fn roll_back_open(&mut self) -> Result<(), EngineError> {
         self.interactive = None;
+        if self.lock()?.sealed_pages().is_some() {
+            self.drop_commit()?;
+        }
         if !self.sql.is_in_use() {
             return Ok(());
         }
@@ -314,10 +340,7 @@ impl Owner {
         if let Err(error) = ended {
             return Err(self.poison(error));
         }
-        let mut wal = self.lock()?;
-        if wal.take_sealed().is_some() {
-            wal.invalidate();
-        }
+        self.sql.settle_unchanged();
         Ok(())
     }
 
@@ -343,12 +366,14 @@ impl Owner {
         }
         self.sql.connection().reserve_or_empty_cache();
         let sealed = self.lock()?.take_sealed();
+        if sealed.is_none() {
+            self.sql.settle_unchanged();
+        }
         match ran {
             Ok(()) => Ok(sealed.map(|(pages, count)| (pages, count, self.sql.purpose()))),
             Err(error) => {
                 if sealed.is_some() {
-                    // SQLite has committed, but the transaction is dropped. So its page cache is wrong.
-                    self.lock()?.invalidate();
+                    self.drop_commit()?;
                 }
                 Err(self.execute_error(error, control))
             }
@@ -460,7 +485,7 @@ impl Owner {
         committed
     }
 
-    /// Makes the record of a transaction that SQLite has committed into the overlay.
+    /// Makes the record of a transaction, and adds it to the pending ones.
     fn record(
         &mut self,
         base: Position,
@@ -469,10 +494,8 @@ impl Owner {
         stamp: &Stamp,
         answer: &[u8],
     ) -> Result<Transaction, ExecuteError> {
-        if let Err(source) = self.zero_fill_new_pages(&mut pages, pages_after) {
-            self.lock()?.invalidate();
-            return Err(self.spill_error(source));
-        }
+        self.zero_fill_new_pages(&mut pages, pages_after)
+            .map_err(|source| self.spill_error(source))?;
         let images = (0..pages.image_count()).map(|index| pages.image(index));
         let change = Change::new(images, pages_after);
         self.tip.advance(&self.shared.known.read().newest, &change);
@@ -493,7 +516,6 @@ impl Owner {
         let transaction = match pages.finish(header, answer) {
             Ok(transaction) => transaction,
             Err(error) => {
-                self.lock()?.invalidate();
                 self.tip = TipHashes::after(&self.shared.known.read().newest, &self.changes);
                 if let TransactionError::Room { reason } = error {
                     return Err(self.spill_error(io::Error::other(reason)));

@@ -5,6 +5,7 @@ pub(crate) mod pinned_read;
 pub(crate) mod read_queue;
 pub(crate) mod reader_wal;
 pub(crate) mod readers;
+pub(crate) mod schema_pages;
 pub(crate) mod snapshot;
 pub(crate) mod time_slices;
 pub(crate) mod view;

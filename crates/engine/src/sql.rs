@@ -54,6 +54,7 @@ pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
 pub use self::purpose::Purpose;
 pub(crate) use self::request_texts::Texts;
 use self::run::Run;
+use self::schema::SchemaChange;
 use self::temporary::HAD_TEMPORARY;
 pub(crate) use self::vectors::{VECTOR_INDEX, Vacuum, VectorChanges};
 use crate::error::{EngineError, SqlError};
@@ -86,7 +87,7 @@ pub(crate) struct RunOptions<'a> {
     pub(crate) control: &'a Control,
     /// Returns the page count before the first write, without asking SQLite.
     pub(crate) pages_known: &'a dyn Fn() -> u32,
-    /// The number of the last transaction that the statements see, once they have read anything.
+    /// The number of the last transaction that the statements see.
     pub(crate) seq_known: &'a dyn Fn() -> Seq,
     /// Called before each statement, when none runs and there is no savepoint.
     pub(crate) before_statement: &'a dyn Fn(),
@@ -170,8 +171,7 @@ pub(crate) struct Sql {
     cache_kib: u32,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
-    /// The schema version for which the cached statements are valid: see [`Sql::use_schema`].
-    cached_for_schema: Option<u32>,
+    schema_change: SchemaChange,
     /// The owner's [`Options::has_older_writers`](crate::Options::has_older_writers).
     has_older_writers: Option<Arc<AtomicBool>>,
     unreported: PendingMetrics,
@@ -230,7 +230,7 @@ impl Sql {
             drop_check: None,
             cache_kib,
             loaded_schema_bytes: None,
-            cached_for_schema: None,
+            schema_change: SchemaChange::None,
             has_older_writers: None,
             unreported: PendingMetrics::default(),
             connection,

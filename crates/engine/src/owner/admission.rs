@@ -71,19 +71,13 @@ impl Owner {
         let used = first.zip(purpose).map(|((_, after), purpose)| {
             let mut before = [0; PAGE_SIZE];
             self.lock()?.read_newest_page(PageNo(1), &mut before)?;
-            Ok(UsedPages {
+            Ok::<_, ExecuteError>(UsedPages {
                 before: growth.pages_before.saturating_sub(free_pages(&before)),
                 after: pages_after.saturating_sub(free_pages(after)),
                 purpose,
             })
         });
-        let admitted = used
-            .transpose()
-            .and_then(|used| admission.admit(growth, used).map_err(ExecuteError::Refused));
-        if admitted.is_err() {
-            // SQLite has already committed the transaction, so its page cache must be invalidated.
-            self.lock()?.invalidate();
-        }
-        admitted
+        let admitted = admission.admit(growth, used.transpose()?);
+        admitted.map_err(ExecuteError::Refused)
     }
 }

@@ -79,7 +79,6 @@ impl Owner {
             }
         };
         let next = last.header().next;
-        self.lock()?.invalidate();
         self.publish(next, transactions, &changes)?;
         self.tip.clear();
         self.check_fully()?;
@@ -145,7 +144,6 @@ impl Owner {
         let fits = self.tip.checksum() == next.checksum;
         let position = fits.then_some(next);
         self.append_to_journal(&next)?;
-        self.lock()?.invalidate();
         self.write(position, std::slice::from_ref(transaction), &[change])?;
         self.tip.clear();
         self.shared.publish_jump();

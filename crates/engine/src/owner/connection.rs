@@ -2,12 +2,18 @@
 //!
 //! A node cannot afford a connection for each open database. Closing one loses no state and needs no write or sync, because
 //! uncommitted transactions, dirty pages and the files are all kept outside the connection.
+//!
+//! # A connection knows one state
+//!
+//! SQLite assumes that what it has committed stays, and that a schema version names one schema. Neither holds here. So the private
+//! connection is used again only while the database has the checksum with which that connection's last transaction left it. If the
+//! pages have changed in any other way, [`Owner::connect`] closes it, and with it goes all that it has derived from them.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use tidemark_protocol::render::{Discard, ResultSink};
-use tidemark_protocol::{Rights, Rules, Seq};
+use tidemark_protocol::{Rights, Rules, Seq, StateChecksum};
 
 use super::script::Input;
 use super::{Owner, Sealed};
@@ -22,12 +28,46 @@ use crate::state::connection_pool::schema_to_share;
 pub(super) struct OwnerConnection {
     sql: Option<Box<Sql>>,
     hook: Option<ProgressHook>,
+    state: KnownState,
+}
+
+/// The content of the database, as the connection knows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum KnownState {
+    #[default]
+    None,
+    /// The connection's last transaction has left the database with this checksum.
+    Idle(StateChecksum),
+    /// A transaction began at this checksum. It still runs, or SQLite has committed it and it has no record.
+    Changing(StateChecksum),
 }
 
 impl OwnerConnection {
     /// Whether the connection still has an open transaction, or a setting that one changed.
     pub(super) fn is_in_use(&self) -> bool {
         self.sql.as_ref().is_some_and(|sql| !sql.is_idle())
+    }
+
+    /// Makes the next transaction open a new connection.
+    pub(super) fn mark_outdated(&mut self) {
+        self.state = KnownState::None;
+    }
+
+    /// Notes that the transaction has ended, and that the database is as SQLite left it: at the checksum `after`.
+    pub(super) fn settle(&mut self, before: StateChecksum, after: StateChecksum) {
+        assert_eq!(
+            self.state,
+            KnownState::Changing(before),
+            "the pages of a database changed during its transaction"
+        );
+        self.state = KnownState::Idle(after);
+    }
+
+    /// Like [`Self::settle`], for a transaction that was rolled back or wrote nothing. Does nothing if it has ended already.
+    pub(super) fn settle_unchanged(&mut self) {
+        if let KnownState::Changing(before) = self.state {
+            self.state = KnownState::Idle(before);
+        }
     }
 
     fn set(&mut self, sql: Sql) {
@@ -98,12 +138,16 @@ impl Owner {
                 .is_some_and(|(_, schema)| schema.pool().is_some())
     }
 
-    /// Opens the private connection if it is closed. A failure changes nothing.
+    /// Prepares the private connection for a transaction. Opens a new one if it is closed or knows another state of the database.
     #[inline]
     pub(super) fn connect(&mut self) -> Result<(), EngineError> {
         self.shared.owner_use.note(&self.shared.options.budget);
+        let checksum = self.tip.checksum();
+        let known = std::mem::replace(&mut self.sql.state, KnownState::Changing(checksum));
         // Only a panic leaves a shared connection here.
-        if (self.sql.sql.as_ref()).is_none_or(|sql| sql.connection().is_shared()) {
+        let is_private = (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().is_shared());
+        if !is_private || known != KnownState::Idle(checksum) {
+            self.sql.sql = None;
             let mut sql = self.shared.connect(self.wal.clone())?;
             sql.follow_older_writers(Arc::clone(&self.shared.options.has_older_writers));
             self.sql.set(sql);
@@ -130,6 +174,7 @@ impl Owner {
             pool.take(&self.shared, self.wal.clone(), Access::Write)
                 .ok()?,
         );
+        self.sql.state = KnownState::Changing(self.tip.checksum());
         let ran = self.run_transaction(input, seq_and_rights, control, sink);
         let starts_over = self.sql.connection().has_refused_as_shared();
         let sealed = self.end_transaction(ran, control);

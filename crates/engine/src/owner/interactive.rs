@@ -119,14 +119,8 @@ impl Owner {
             return self.fail(error, control).map(|()| None);
         }
         self.interactive = None;
-        match self.end_transaction(Ok(()), control)? {
-            Some((pages, pages_after, purpose)) => {
-                self.admit(&pages, pages_after, Some(purpose))?;
-                let made = self.record(base, pages, pages_after, stamp, &[]);
-                made.map(Some)
-            }
-            None => Ok(None),
-        }
+        let sealed = self.end_transaction(Ok(()), control)?;
+        self.admit_and_record(base, sealed, stamp, &[])
     }
 
     /// Undoes the open transaction, if there is one.

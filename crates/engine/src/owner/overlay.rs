@@ -87,8 +87,6 @@ pub(crate) struct Overlay {
     savepoint_len: usize,
     /// A transaction that SQLite has committed and that has no record yet, with the database's page count after it.
     sealed: Option<(TransactionBuilder, u32)>,
-    /// The connection's page cache is outdated.
-    stale: bool,
     /// The size at which the last transaction was refused as too large.
     too_large: Option<usize>,
 }
@@ -110,7 +108,6 @@ impl Overlay {
             superseded: Vec::new(),
             savepoint_len: 0,
             sealed: None,
-            stale: false,
             too_large: None,
         }
     }
@@ -201,10 +198,9 @@ impl Overlay {
         &self.pending
     }
 
-    /// Makes SQLite drop its page cache when the next transaction begins.
-    pub(crate) fn invalidate(&mut self) {
-        self.stale = true;
-        // The caller may have dropped a transaction that SQLite committed, so release its memory.
+    /// Drops the transaction that SQLite has committed. Releases its memory, also if the caller has taken it.
+    pub(crate) fn drop_sealed(&mut self) {
+        self.sealed = None;
         self.release_memory();
     }
 
@@ -254,9 +250,7 @@ impl Overlay {
         self.pending.clear();
         self.latest.clear();
         self.bytes = 0;
-        self.sealed = None;
-        self.stale = true;
-        self.release_memory();
+        self.drop_sealed();
     }
 
     /// Takes the oldest `count` pending transactions, in order to apply them.
@@ -393,8 +387,9 @@ fn spill_error(error: &io::Error) -> Code {
 }
 
 impl VirtualWal for Overlay {
+    /// The page cache is never stale, because the owner closes a connection that knows another state.
     fn begin_read(&mut self) -> Result<bool, Code> {
-        Ok(mem::take(&mut self.stale))
+        Ok(false)
     }
 
     /// Also drops the running transaction's pages. SQLite skips `undo` after a failed cache spill, and the pages would otherwise leak

@@ -4,10 +4,11 @@
 //!
 //! # The schema version
 //!
-//! A connection reloads its schema only when the schema version in page 1 changes. If a restore lowered that version, a different
-//! schema could later reuse the number, and an idle connection would keep a stale schema. So if the past version differs from the
-//! current one, the restore writes the current version plus one, as SQLite's backup API does. It also keeps the bit that keeps a
-//! database away from older releases, since another restore may bring the present state back. All other bytes are restored exactly.
+//! Embedded replicas, watched queries and earlier releases notice another schema only by the schema version in page 1. If a restore
+//! lowered that version, a different schema could later reuse the number. A state that a recovery has abandoned can even have another
+//! schema with the present number. So if the past version or schema differs from the current one, the restore writes the current
+//! version plus one, as SQLite's backup API does. It also keeps the bit that keeps a database away from older releases, since another
+//! restore may bring the present state back. All other bytes are restored exactly.
 //!
 //! A database that was never written, such as a new branch, has no cached schemas. There the version is restored exactly too.
 
@@ -23,7 +24,8 @@ use crate::files::genesis;
 use crate::files::hash::page_hash;
 use crate::files::spill::Spill;
 use crate::owner::overlay::PAGES_BYTES_MAX;
-use crate::read::snapshot::{ONCE_CORRECTED_BIT, ONCE_CORRECTED_BYTE};
+use crate::read::schema_pages::FILE_HEADER_BYTES;
+use crate::read::snapshot::{ONCE_CORRECTED_BIT, ONCE_CORRECTED_BYTE, read_schema};
 use crate::sql::run_control::Stamp;
 
 /// Where page 1 has the schema's version, big-endian.
@@ -65,7 +67,12 @@ impl Owner {
         if bytes > max {
             return Err(ExecuteError::TooLarge { bytes, max });
         }
-        let header = self.newest_first_page()?;
+        let mut header = [0; PAGE_SIZE];
+        self.lock()?.read_newest_page(FIRST, &mut header)?;
+        let replaces_schema_page = self.newest_schema_pages()?.is_none_or(|schema| {
+            let mut written = differing.iter().map(|(page, _)| page);
+            written.any(|page| *page != FIRST && schema.binary_search(page).is_ok())
+        });
         let present: [u8; 4] = header[SCHEMA_VERSION].try_into().expect("four bytes");
         let is_first = base.seq == Seq::ZERO;
         let mut pages = TransactionBuilder::new();
@@ -82,7 +89,12 @@ impl Owner {
                 let error = io::Error::new(io::ErrorKind::InvalidData, text);
                 return Err(at("restore", &self.shared.path)(error).into());
             }
-            if page == FIRST && !is_first && image[SCHEMA_VERSION] != present {
+            let has_other_schema = || {
+                replaces_schema_page
+                    || image[SCHEMA_VERSION] != present
+                    || image[FILE_HEADER_BYTES..] != header[FILE_HEADER_BYTES..]
+            };
+            if page == FIRST && !is_first && has_other_schema() {
                 let next = u32::from_be_bytes(present).wrapping_add(1);
                 image[SCHEMA_VERSION].copy_from_slice(&next.to_be_bytes());
                 image[ONCE_CORRECTED_BYTE] |= header[ONCE_CORRECTED_BYTE] & ONCE_CORRECTED_BIT;
@@ -91,26 +103,15 @@ impl Owner {
             added.map_err(|error| self.spill_error(error))?;
         }
         self.admit(&pages, pages_after, None)?;
-        let transaction = self.record(base, pages, pages_after, stamp, answer)?;
-        // SQLite did not write these pages, so its cache is outdated.
-        self.lock()?.invalidate();
-        Ok(Some(transaction))
+        self.record(base, pages, pages_after, stamp, answer)
+            .map(Some)
     }
 
-    /// Returns the newest page 1, including pending transactions.
-    fn newest_first_page(&mut self) -> Result<[u8; PAGE_SIZE], EngineError> {
-        let pending = {
-            let wal = self.lock()?;
-            // A record's pages are sorted, so page 1 can only be its first.
-            let mut newest = wal.pending().iter().rev().filter(|t| t.page_count() > 0);
-            let first = newest.find(|transaction| transaction.page(0).0 == FIRST);
-            first.map(|transaction| *transaction.page(0).1)
-        };
-        if let Some(image) = pending {
-            return Ok(image);
-        }
-        let mut image = [0; PAGE_SIZE];
-        self.page(FIRST, &mut image)?;
-        Ok(image)
+    /// Returns the pages of `sqlite_schema` in order, as the pending transactions leave them. Returns `None` if they are malformed.
+    fn newest_schema_pages(&self) -> Result<Option<Vec<PageNo>>, EngineError> {
+        let wal = self.lock()?;
+        let read = |page, into: &mut _| wal.read_newest_page(page, into);
+        let count = self.tip.page_count();
+        Ok(read_schema((&read, count), usize::MAX, &mut |_| ()))
     }
 }

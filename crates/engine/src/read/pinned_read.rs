@@ -33,9 +33,11 @@ pub struct PinnedRead {
 impl PinnedRead {
     pub fn begin(database: &Arc<Database>) -> Result<Self, ReadError> {
         let mut reader = database.readers.detach(database.shared())?;
-        let failed = |error| read_error(error, database.shared(), &Control::until(Instant::now()));
-        reader.sql.load_schema().map_err(failed)?;
-        reader.clear_snapshot();
+        // Load the schema now, because inside the transaction that would take its snapshot.
+        let control = Control::until(Instant::now());
+        let loaded = reader.pin_and_load_schema(&control);
+        loaded.map_err(|error| read_error(error, database.shared(), &control))?;
+        reader.wal().unpin();
         reader.sql.take_savepoint_flag();
         reader.sql.begin_read()?;
         Ok(Self {
@@ -49,7 +51,7 @@ impl PinnedRead {
     /// Returns the position that the client has seen, if it has seen one.
     pub fn position(&self) -> Option<Position> {
         let reader = self.reader.as_ref().filter(|_| self.has_answered);
-        reader.and_then(Reader::position)
+        Some(reader?.wal().pinned()?.position)
     }
 
     /// Returns the memory of its reader's schema.
@@ -98,8 +100,7 @@ impl PinnedRead {
         sink: &mut S,
     ) -> Result<Position, ReadError> {
         let shared = self.database.shared();
-
-        let (Some(reader), Some(newest)) = (&mut self.reader, shared.position()) else {
+        let (Some(reader), Some(_)) = (&mut self.reader, shared.position()) else {
             return Err(shared.damaged_error());
         };
         if self.savepoints.len() >= SAVEPOINTS_MAX {
@@ -113,17 +114,27 @@ impl PinnedRead {
         } else {
             (permit, control)
         };
-        let ran = run_on(reader, shared, permit, statements, (control, true), sink);
+        let pinned = reader.wal().pinned();
+        let pinned = match pinned {
+            Some(pinned) => Ok(pinned.position),
+            None => reader.pin_and_load_schema(control),
+        };
+        let ran = pinned.and_then(|position| {
+            run_on(reader, shared, permit, statements, (control, true), sink).map(|()| position)
+        });
+        // As in SQLite, a transaction has no snapshot until a statement reads.
+        if !reader.wal().was_read() {
+            reader.wal().unpin();
+        }
         reader.sql.connection().reserve_or_empty_cache();
         let has_set = reader.sql.take_savepoint_flag();
         match ran {
-            Ok(()) => {
+            Ok(position) => {
                 self.has_answered = true;
                 if has_set {
                     self.savepoints.extend_from_slice(statements);
                 }
-                // A statement that read no page has the same result at any position.
-                Ok(reader.position().unwrap_or(newest))
+                Ok(position)
             }
             Err(error) => {
                 sink.reset();
@@ -151,6 +162,7 @@ impl Drop for PinnedRead {
         let sql = &mut reader.sql;
         // A reader that cannot be reset is closed.
         if sql.roll_back().and_then(|()| sql.reset_settings()).is_ok() {
+            reader.wal().unpin();
             self.database.readers.attach(reader, self.database.shared());
         }
     }

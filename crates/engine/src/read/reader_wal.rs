@@ -1,5 +1,8 @@
 //! The virtual WAL of read connections. It serves each transaction from a [`Snapshot`], with page numbers as frame numbers.
 //!
+//! A reader pins its snapshot before SQLite compiles anything, so that it can first compare the [pages of its
+//! schema](crate::read::schema_pages) with that snapshot.
+//!
 //! While a new branch's files are still empty, the pages come from [`crate::read::branch_view`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +13,8 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
 use crate::error::EngineError;
 use crate::ffi::{Code, VirtualWal};
 use crate::read::branch_view::StatePages;
+use crate::read::schema_pages::SchemaPages;
 use crate::read::snapshot::Snapshot;
-use crate::state::known_hashes::Version;
 use crate::state::shared::{Shared, SnapshotInfo};
 
 /// The most pages that a view keeps for its tracked reads.
@@ -20,22 +23,20 @@ const CACHED_PAGES_MAX: usize = (8 << 20) / PAGE_SIZE;
 #[derive(Debug)]
 pub(crate) struct ReaderWal {
     shared: Arc<Shared>,
-    /// The snapshot the connection has, or had last.
-    snapshot_info: Option<SnapshotInfo>,
-    /// The snapshot of the open read transaction.
-    reading: Option<SnapshotInfo>,
-    /// The pages of the open read transaction.
+    /// The state that all of SQLite's transactions see until [`Self::unpin`].
+    pinned: Option<SnapshotInfo>,
+    /// The pages of that state.
     snapshot: Option<Snapshot>,
-    /// The version in SQLite's page cache.
-    cached: Version,
-    /// Where the pages of the open read transaction are, if not in the files.
+    /// Where the pages of that state are, if not in the files.
     branch: Option<Arc<dyn StatePages>>,
-    /// Whether the connection's cache has pages of a branch view.
-    was_branch: bool,
-    /// The read transaction stays open, whatever SQLite begins and ends.
-    is_pinned: bool,
-    /// The snapshot has changed, so the next `begin_read` must make SQLite drop its page cache.
-    is_cache_outdated: bool,
+    /// Whether SQLite has begun a transaction on that state.
+    was_read: bool,
+    /// The state whose pages are in SQLite's cache. `None` makes SQLite drop them.
+    cached: Option<SnapshotInfo>,
+    /// The last state that is known to have the connection's schema.
+    schema_state: Option<SnapshotInfo>,
+    /// `None` if the schema came from a branch view, whose pages have no known hashes.
+    schema_pages: Option<SchemaPages>,
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
     /// A cache of verified pages, as each tracked read clears SQLite's own cache. `None` until one tracked read has run.
@@ -46,55 +47,86 @@ impl ReaderWal {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            snapshot_info: None,
-            reading: None,
+            pinned: None,
             snapshot: None,
-            cached: Version::default(),
             branch: None,
-            was_branch: false,
-            is_pinned: false,
-            is_cache_outdated: false,
+            was_read: false,
+            cached: None,
+            schema_state: None,
+            schema_pages: None,
             tracked: None,
             verified: None,
         }
     }
 
-    /// Returns a WAL whose transactions all see `snapshot`.
-    pub(crate) fn pinned(shared: Arc<Shared>, snapshot: Snapshot) -> Self {
+    /// Returns a WAL that has pinned `snapshot`, for a shared connection whose pool has the schema of that snapshot.
+    pub(crate) fn for_shared(shared: Arc<Shared>, snapshot: Snapshot) -> Self {
+        let state = Some(snapshot.info());
         Self {
-            reading: Some(snapshot.info()),
+            pinned: state,
             snapshot: Some(snapshot),
-            is_pinned: true,
+            // The connection itself drops the pages of the database that it served before.
+            cached: state,
+            schema_state: state,
             ..Self::new(shared)
         }
     }
 
-    /// The snapshot the connection has, or had last.
-    pub(crate) fn snapshot_info(&self) -> Option<SnapshotInfo> {
-        self.snapshot_info
+    pub(crate) fn pinned(&self) -> Option<SnapshotInfo> {
+        self.pinned
     }
 
-    /// Clears the last snapshot, so that one request does not report the snapshot of another.
-    pub(crate) fn clear_snapshot(&mut self) {
-        self.snapshot_info = None;
+    /// Whether SQLite has read anything of the pinned state, apart from the schema.
+    pub(crate) fn was_read(&self) -> bool {
+        self.was_read
     }
 
-    /// Begins a read transaction that lasts until [`Self::unpin`].
-    pub(crate) fn pin(&mut self) -> Result<SnapshotInfo, Code> {
-        self.is_cache_outdated = self.begin_read()?;
-        self.is_pinned = true;
-        self.reading.ok_or(Code(Code::INTERNAL))
+    /// Pins the applied state until [`Self::unpin`].
+    pub(crate) fn pin(&mut self) -> Result<SnapshotInfo, EngineError> {
+        debug_assert!(self.pinned.is_none(), "a reader has one snapshot at a time");
+        let mut info = self.snapshot.insert(Snapshot::take(&self.shared)?).info();
+        if info.position.seq == Seq::ZERO
+            && let Some(view) = self.shared.branch_view()
+        {
+            (info.position, info.pages) = (view.position, view.pages.page_count());
+            self.branch = Some(view.pages);
+        }
+        Ok(*self.pinned.insert(info))
     }
 
     pub(crate) fn unpin(&mut self) {
-        self.is_pinned = false;
-        self.verified = None;
-        self.end_read();
+        (self.pinned, self.snapshot, self.branch) = (None, None, None);
+        (self.was_read, self.verified) = (false, None);
+    }
+
+    /// Whether the pinned state has the pages from which the connection loaded its schema.
+    pub(crate) fn has_same_schema(&mut self) -> bool {
+        if self.schema_state != self.pinned
+            && let (Some(pages), Some(snapshot), None) =
+                (&mut self.schema_pages, &self.snapshot, &self.branch)
+            && pages.are_in(snapshot)
+        {
+            self.schema_state = self.pinned;
+        }
+        self.schema_state == self.pinned
+    }
+
+    /// Returns from how many pages the connection loaded its schema, or 0 if that is not known.
+    pub(crate) fn schema_page_count(&self) -> usize {
+        self.schema_pages.as_ref().map_or(0, SchemaPages::count)
+    }
+
+    /// Ends the [tracking](Self::track) of a load of the schema. `has_snapshot` says whether SQLite's transaction is still open.
+    pub(crate) fn note_schema(&mut self, has_snapshot: bool) {
+        let pages = self.tracked.take().unwrap_or_default();
+        let files = self.snapshot.as_ref().filter(|_| self.branch.is_none());
+        self.schema_pages = files.and_then(|files| SchemaPages::new(files, pages));
+        (self.schema_state, self.was_read) = (self.pinned, has_snapshot);
     }
 
     /// Starts recording the pages that SQLite reads. Invalidates its page cache, since cache hits would not be recorded.
     pub(crate) fn track(&mut self) {
-        self.is_cache_outdated = true;
+        self.cached = None;
         self.tracked = Some(BTreeSet::new());
     }
 
@@ -106,29 +138,17 @@ impl ReaderWal {
 
 impl VirtualWal for ReaderWal {
     fn begin_read(&mut self) -> Result<bool, Code> {
-        let mut changed = std::mem::take(&mut self.is_cache_outdated);
-        if !self.is_pinned {
-            let snapshot = Snapshot::take(&self.shared).map_err(|_| Code(Code::PROTOCOL))?;
-            let mut info = self.snapshot.insert(snapshot).info();
-            if info.position.seq == Seq::ZERO
-                && let Some(view) = self.shared.branch_view()
-            {
-                (info.position, info.pages) = (view.position, view.pages.page_count());
-                self.branch = Some(view.pages);
-            }
-            changed |= (self.cached, self.was_branch) != (info.version, self.branch.is_some());
-            (self.cached, self.was_branch) = (info.version, self.branch.is_some());
-            self.reading = Some(info);
-        }
-        self.snapshot_info = self.reading;
-        Ok(changed)
+        let pinned = self.pinned.ok_or(Code(Code::MISUSE))?;
+        assert!(
+            self.schema_state == self.pinned || self.tracked.is_some(),
+            "the schema of {:?} was not compared with {pinned:?}",
+            self.schema_state
+        );
+        self.was_read = true;
+        Ok(self.cached.replace(pinned) != Some(pinned))
     }
 
-    fn end_read(&mut self) {
-        if !self.is_pinned {
-            (self.branch, self.reading, self.snapshot) = (None, None, None);
-        }
-    }
+    fn end_read(&mut self) {}
 
     fn find_frame(&mut self, page: PageNo) -> u32 {
         if let Some(tracked) = &mut self.tracked {
@@ -161,7 +181,7 @@ impl VirtualWal for ReaderWal {
     }
 
     fn pages(&mut self) -> u32 {
-        self.reading.map_or(0, |reading| reading.pages)
+        self.pinned.map_or(0, |pinned| pinned.pages)
     }
 }
 

@@ -1,7 +1,7 @@
 //! A database's private reader connections.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
@@ -10,10 +10,13 @@ use tidemark_protocol::Position;
 use crate::error::EngineError;
 use crate::options::Options;
 use crate::read::reader_wal::ReaderWal;
-use crate::sql::Sql;
 use crate::sql::run_control::Control;
+use crate::sql::{RunError, Sql};
 use crate::state::idle::LastUse;
-use crate::state::shared::{Shared, SnapshotInfo};
+use crate::state::shared::Shared;
+
+/// A schema with more pages takes too long to load for a read with a step limit.
+const QUICK_SCHEMA_PAGES_MAX: usize = 16;
 
 /// A read-only connection, and the virtual WAL that knows the position of its snapshot.
 #[derive(Debug)]
@@ -30,9 +33,38 @@ impl Reader {
         Ok(Self { sql, wal })
     }
 
-    /// Returns the current snapshot, or else the last one.
-    pub(crate) fn snapshot_info(&self) -> Option<SnapshotInfo> {
-        self.wal.lock().ok().and_then(|wal| wal.snapshot_info())
+    pub(crate) fn wal(&self) -> MutexGuard<'_, ReaderWal> {
+        lock(&self.wal)
+    }
+
+    /// Pins the applied state, and gives the connection its schema. The state stays pinned even after a failure.
+    pub(crate) fn pin_and_load_schema(&mut self, control: &Control) -> Result<Position, RunError> {
+        let pinned = self.wal().pin().map_err(RunError::Storage)?;
+        self.load_schema(control).map(|()| pinned.position)
+    }
+
+    /// Gives the connection the schema of the pinned snapshot. Call this before the first statement of each transaction.
+    #[inline]
+    pub(crate) fn load_schema(&mut self, control: &Control) -> Result<(), RunError> {
+        match self.sql.has_schema() && self.wal().has_same_schema() {
+            true => Ok(()),
+            false => self.load_schema_anew(control),
+        }
+    }
+
+    #[cold]
+    fn load_schema_anew(&mut self, control: &Control) -> Result<(), RunError> {
+        if self.sql.connection().is_shared() {
+            return self.sql.load_schema();
+        }
+        if control.steps_max.is_some() && self.wal().schema_page_count() > QUICK_SCHEMA_PAGES_MAX {
+            return Err(RunError::Budget);
+        }
+        self.wal().track();
+        let loaded = self.sql.load_schema_and_search_options();
+        let has_snapshot = self.sql.connection().has_snapshot();
+        self.wal().note_schema(has_snapshot);
+        loaded
     }
 
     /// Reserves the memory that the reader keeps while idle. Returns false if the budget does not allow it.
@@ -40,17 +72,11 @@ impl Reader {
         self.sql.connection().reserve_or_empty_cache();
         self.sql.connection().may_stay_open()
     }
+}
 
-    pub(crate) fn clear_snapshot(&self) {
-        if let Ok(mut wal) = self.wal.lock() {
-            wal.clear_snapshot();
-        }
-    }
-
-    pub(crate) fn position(&self) -> Option<Position> {
-        self.snapshot_info()
-            .map(|snapshot_info| snapshot_info.position)
-    }
+/// Locks a reader's WAL, ignoring poison. After a panic SQLite's own calls to the WAL fail, which closes the reader.
+pub(super) fn lock(wal: &std::sync::Mutex<ReaderWal>) -> MutexGuard<'_, ReaderWal> {
+    wal.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the current limit on a database's read connections. Each holds a parsed schema, so when schemas exceed their memory budget

@@ -86,19 +86,28 @@ impl Snapshot {
         self.shared.known.all_at(version, pages)
     }
 
-    /// Visits the rows of `sqlite_schema`, and returns its pages in order. Returns `None` if they are damaged, or more than `pages_max`.
+    /// Returns the expected hash of a page, without reading it.
+    pub(crate) fn known_hash(&self, page: PageNo) -> u64 {
+        let table = self.shared.known.read();
+        table.hash_at(self.snapshot_info.version, page)
+    }
+
+    /// Whether each of these pages exists and has this hash. It reads no page.
+    pub(crate) fn has_hashes(&self, hashes: &[(PageNo, u64)]) -> bool {
+        let SnapshotInfo { version, pages, .. } = self.snapshot_info;
+        let table = self.shared.known.read();
+        let mut all = hashes.iter();
+        all.all(|(page, hash)| page.0 <= pages && table.hash_at(version, *page) == *hash)
+    }
+
+    /// Calls [`read_schema`] with the pages of this snapshot.
     pub(crate) fn read_schema(
         &self,
         pages_max: usize,
         visit: &mut dyn FnMut(&SchemaRow<'_>),
     ) -> Option<Vec<PageNo>> {
-        let pages = ListedPages {
-            snapshot: self,
-            pages_max,
-            read: RefCell::default(),
-        };
-        schema_rows(&pages, visit).ok()?;
-        Some(pages.read.into_inner().into_iter().collect())
+        let read = |page, into: &mut _| self.read(page, into);
+        read_schema((&read, self.page_count()), pages_max, visit)
     }
 
     /// Reads and hashes every page, page 1 first.
@@ -144,16 +153,35 @@ impl Drop for Snapshot {
     }
 }
 
-/// Lists the pages that are read from a snapshot.
-struct ListedPages<'s> {
-    snapshot: &'s Snapshot,
+type ReadPage<'r> = &'r dyn Fn(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), EngineError>;
+
+/// Visits the rows of `sqlite_schema`, and returns its pages in order. Returns `None` if they are damaged, or more than `pages_max`.
+pub(crate) fn read_schema(
+    (read_page, page_count): (ReadPage<'_>, u32),
+    pages_max: usize,
+    visit: &mut dyn FnMut(&SchemaRow<'_>),
+) -> Option<Vec<PageNo>> {
+    let pages = ListedPages {
+        read_page,
+        page_count,
+        pages_max,
+        read: RefCell::default(),
+    };
+    schema_rows(&pages, visit).ok()?;
+    Some(pages.read.into_inner().into_iter().collect())
+}
+
+/// Lists the pages that are read.
+struct ListedPages<'r> {
+    read_page: ReadPage<'r>,
+    page_count: u32,
     pages_max: usize,
     read: RefCell<BTreeSet<PageNo>>,
 }
 
 impl Pages for ListedPages<'_> {
     fn page_count(&self) -> u32 {
-        self.snapshot.page_count()
+        self.page_count
     }
 
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
@@ -162,6 +190,6 @@ impl Pages for ListedPages<'_> {
         if read.len() > self.pages_max {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        self.snapshot.read(page, into).map_err(io::Error::other)
+        (self.read_page)(page, into).map_err(io::Error::other)
     }
 }

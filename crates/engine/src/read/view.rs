@@ -4,7 +4,7 @@
 //! within a transaction, so each query needs a new transaction. To give them all the same snapshot, the view pins it in the virtual
 //! WAL.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,13 +16,10 @@ use crate::error::{EngineError, ReadError};
 use crate::ffi::{self, Code, VirtualWal};
 use crate::read::read_queue::ReadPermit;
 use crate::read::reader_wal::ReaderWal;
-use crate::read::readers::Reader;
+use crate::read::readers::{Reader, lock};
 use crate::sql::RunError;
 use crate::sql::run_control::Control;
 use crate::state::shared::SnapshotInfo;
-
-/// Where page 1 has the version of the schema.
-const SCHEMA_VERSION_AT: usize = 40;
 
 /// A pinned snapshot on a pooled read connection, so cheaper than a [`crate::Snapshot`]. It blocks WAL restarts.
 #[derive(Debug)]
@@ -37,7 +34,6 @@ pub struct View {
 #[derive(Debug)]
 struct ViewReader {
     reader: Reader,
-    is_schema_loaded: bool,
     /// The reader could not be reset after a read.
     is_broken: bool,
 }
@@ -59,19 +55,13 @@ impl Database {
     pub fn view(self: &Arc<Self>) -> Result<View, EngineError> {
         let shared = self.shared();
         shared.known.error().map_or(Ok(()), Err)?;
-        let database = shared.id;
-        shared
-            .position()
-            .ok_or(EngineError::Unidentified { database })?;
         let reader = self.readers.detach(shared)?;
         let wal = Arc::clone(&reader.wal);
-        let snapshot_info = lock(&wal).pin();
+        let snapshot_info = lock(&wal).pin()?;
         Ok(View {
-            snapshot_info: snapshot_info
-                .map_err(|code| EngineError::of_code("take a view", code))?,
+            snapshot_info,
             borrowed: Mutex::new(Some(ViewReader {
                 reader,
-                is_schema_loaded: false,
                 is_broken: false,
             })),
             wal,
@@ -139,7 +129,7 @@ impl View {
         let mut borrowed = self.borrowed.lock();
         let borrowed = borrowed.as_mut().expect("present until dropped");
         let shared = self.database.shared();
-        let ran = self.prepare(borrowed);
+        let ran = borrowed.prepare(control);
 
         let reader = &mut borrowed.reader;
         reader.sql.take_volatile();
@@ -164,28 +154,18 @@ impl View {
             rows_read: reader.sql.take_rows_read(),
         }
     }
+}
 
-    fn prepare(&self, borrowed: &mut ViewReader) -> Result<(), RunError> {
-        if borrowed.is_broken {
+impl ViewReader {
+    /// Loads the schema, so that its pages are not counted as those of the next read.
+    fn prepare(&mut self, control: &Control) -> Result<(), RunError> {
+        if self.is_broken {
             return Err(RunError::Storage(EngineError::of_code(
                 "reset a reader",
                 Code(Code::MISUSE),
             )));
         }
-        if !borrowed.is_schema_loaded {
-            let mut first = [0; PAGE_SIZE];
-            self.page(PageNo(1), &mut first)
-                .map_err(RunError::Storage)?;
-            let version = first[SCHEMA_VERSION_AT..]
-                .first_chunk()
-                .expect("a whole page");
-            borrowed
-                .reader
-                .sql
-                .use_schema(u32::from_be_bytes(*version))?;
-            borrowed.is_schema_loaded = true;
-        }
-        Ok(())
+        self.reader.load_schema(control)
     }
 }
 
@@ -199,11 +179,6 @@ impl Drop for View {
                 .attach(borrowed.reader, self.database.shared());
         }
     }
-}
-
-/// Locks the WAL, ignoring poison. After a panic SQLite's own calls to the WAL fail, which closes the reader.
-fn lock(wal: &std::sync::Mutex<ReaderWal>) -> MutexGuard<'_, ReaderWal> {
-    wal.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -89,6 +89,10 @@ impl Sql {
             Ok(())
         };
         turned.map_err(|code| engine_error(&self.connection, code, "turn a switch"))?;
+        if setting.affects_sql {
+            // SQLite compiles all statements again. Their facts would be stale: with foreign keys on, one may write to more tables.
+            self.cached.clear();
+        }
         if value == setting.default {
             self.settings.remove(name);
         } else {

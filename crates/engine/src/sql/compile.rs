@@ -88,6 +88,7 @@ impl Sql {
             let is_defining = head.verb == Verb::Define;
             if head.verb != Verb::Other && run.options.access == Access::Write {
                 self.choose_stored_results(text.sql);
+                self.begin_schema_change();
             }
             self.check_view_memory()?;
             // EXPLAIN does not run its statement, so SQLite would not notice a new schema.

@@ -33,7 +33,9 @@ impl Sql {
     pub(crate) fn commit(&mut self, statement: usize) -> Result<(), RunError> {
         let cached = &mut self.commit;
         let result = with_cached(&self.connection, cached, c"COMMIT", Prepared::run_to_end);
-        result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))
+        result.map_err(|code| failure(&self.connection, code, None, statement, "commit"))?;
+        self.commit_schema_change();
+        Ok(())
     }
 
     /// Rolls back whatever is open. An open transaction that cannot be rolled back is fatal.
@@ -99,6 +101,7 @@ impl Sql {
         if !self.connection.is_autocommit() {
             if !to_keep || result.is_err() {
                 run(self, c"ROLLBACK TO tidemark_statement")?;
+                self.undo_schema_change();
             }
             run(self, c"RELEASE tidemark_statement")?;
         }

@@ -230,6 +230,9 @@ impl Sql {
             return self.run_one(prepared, params, is_last, run, sink);
         }
         stepped?;
+        if prepared.facts().rolls_back {
+            self.undo_schema_change();
+        }
         if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
             return Err(stopped.into());
         }

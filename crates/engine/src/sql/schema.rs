@@ -1,6 +1,19 @@
-//! Loads a connection's schema, and limits its memory.
+//! Loads a connection's schema, forgets it when it may no longer fit the database's pages, and limits its memory.
 //!
 //! The schema is loaded only for the first statement. Applying or copying pages never loads it, so a node can always start.
+//!
+//! # What a connection keeps
+//!
+//! Besides cached pages, a connection keeps the parsed schema, the statistics of `ANALYZE`, the options and estimates of its virtual
+//! tables, and compiled statements with their `StatementFacts`. Loading the schema anew drops all of these together. SQLite's schema
+//! version cannot tell when that is due, because a transaction that never commits and one that does can both give it the same value.
+//!
+//! | the pages change other than by the connection's own commit | what notices it |
+//! |---|---|
+//! | The writer's transaction is refused or discarded. Another node's is applied or replayed. A past state is restored. | The checksum is no longer the connection's, so it is closed: `owner/connection.rs`. |
+//! | The writer rolls back a statement that may have changed the schema, or returns to a savepoint after one. | [`SchemaChange`] |
+//! | A reader takes a later snapshot, or goes from a branch view to the files. | The pages of the schema differ: `read/schema_pages.rs`. |
+//! | A shared connection goes to another database. | Its pool is chosen by the schema's content: `state/connection_pool.rs`. |
 
 use std::ffi::CString;
 
@@ -8,21 +21,49 @@ use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::sql::tokens;
 
 use super::errors::{engine_error, error_with_code, failure};
-use super::{RunError, Sql};
+use super::{RunError, Sql, search_caches};
 use crate::ffi::{Code, refusal, take_memory_growth};
 
+/// Whether the connection itself has run a statement that may have changed its schema or its statistics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum SchemaChange {
+    /// There was none, or it was committed.
+    #[default]
+    None,
+    /// The schema is right only if this transaction commits.
+    Uncommitted,
+    /// The transaction then returned to a savepoint. SQLite keeps the statistics of an `ANALYZE` that was undone.
+    PartlyUndone,
+}
+
 impl Sql {
-    /// Loads the schema, unless it is loaded already. Call this before the connection runs SQL.
+    /// Whether the schema is loaded, and the connection's own statements have not outdated it.
+    pub(crate) fn has_schema(&self) -> bool {
+        self.loaded_schema_bytes.is_some() && self.schema_change == SchemaChange::None
+    }
+
+    /// Loads the schema, unless it is loaded already. Call this before each transaction.
     #[inline]
     pub(crate) fn load_schema(&mut self) -> Result<(), RunError> {
-        match self.loaded_schema_bytes {
-            Some(_) => Ok(()),
-            None => self.load_schema_anew(),
+        match self.has_schema() {
+            true => Ok(()),
+            false => self.load_schema_anew(),
         }
+    }
+
+    /// Loads the schema anew, and reads the options that FTS5 will load later. So it reads every page that the connection relies on.
+    pub(crate) fn load_schema_and_search_options(&mut self) -> Result<(), RunError> {
+        self.load_schema_anew()?;
+        search_caches::read_options(&self.connection).map_err(|code| {
+            self.loaded_schema_bytes = None;
+            RunError::Storage(engine_error(&self.connection, code, "read the schema"))
+        })
     }
 
     #[cold]
     fn load_schema_anew(&mut self) -> Result<(), RunError> {
+        (self.loaded_schema_bytes, self.schema_change) = (None, SchemaChange::None);
+        self.cached.clear();
         // SQLite reads the schema for this PRAGMA.
         let set_cache = CString::new(format!("PRAGMA cache_size=-{}", self.cache_kib))
             .expect("a number has no zero byte");
@@ -56,15 +97,28 @@ impl Sql {
         Ok(())
     }
 
-    /// Loads the schema, and clears the statement cache if the schema `version` has changed. SQLite would recompile the cached
-    /// statements itself, but their `StatementFacts` would be stale.
-    pub(crate) fn use_schema(&mut self, version: u32) -> Result<(), RunError> {
-        self.load_schema()?;
-        if self.cached_for_schema.replace(version) != Some(version) {
+    /// Notes that a statement which may change the schema or the statistics is about to be compiled.
+    pub(super) fn begin_schema_change(&mut self) {
+        if self.schema_change == SchemaChange::None {
+            self.schema_change = SchemaChange::Uncommitted;
+        }
+    }
+
+    /// Notes that SQLite has committed the transaction.
+    pub(super) fn commit_schema_change(&mut self) {
+        if self.schema_change == SchemaChange::Uncommitted {
+            self.schema_change = SchemaChange::None;
+        }
+    }
+
+    /// Drops what the transaction has derived from a schema that it may have undone. Call this after a `ROLLBACK TO`.
+    pub(super) fn undo_schema_change(&mut self) {
+        if self.schema_change != SchemaChange::None {
+            self.schema_change = SchemaChange::PartlyUndone;
             self.cached.clear();
+            // SQLite does not undo by itself what was changed through a writable schema. The schema version has gone back, though.
             self.read_schema();
         }
-        Ok(())
     }
 
     /// Fails if the schema is too large after this statement. A DROP passes.

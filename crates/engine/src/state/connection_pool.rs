@@ -49,7 +49,7 @@ const SCHEMA_PAGES_MAX: usize = 64;
 const COMPARED_PAGES_MAX: usize = 1024;
 /// The parts of the file header that SQLite keeps with a connection or its schema. The others count changes and pages, or belong to the
 /// application.
-const HEADER_FIELDS: [Range<usize>; 4] = [16..24, 40..60, 64..68, 72..92];
+pub(crate) const HEADER_FIELDS: [Range<usize>; 4] = [16..24, 40..60, 64..68, 72..92];
 const VERBS: [&str; 7] = [
     "SELECT", "UPDATE", "INSERT", "DELETE", "WITH", "REPLACE", "VALUES",
 ];

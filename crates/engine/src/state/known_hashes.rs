@@ -67,6 +67,8 @@ pub(crate) struct Table {
     version: Version,
     /// The hash that a page had before a version replaced it.
     replaced: BTreeMap<(PageNo, Version), u64>,
+    /// The highest version that has replaced a hash. It may still be incomplete.
+    last_replaced_by: Version,
 }
 
 impl KnownHashes {
@@ -222,7 +224,10 @@ impl KnownHashes {
 }
 
 impl Table {
-    fn hash_at(&self, version: Version, page: PageNo) -> u64 {
+    pub(crate) fn hash_at(&self, version: Version, page: PageNo) -> u64 {
+        if version >= self.last_replaced_by {
+            return self.newest.get(page);
+        }
         let first = self.replaced_since(version, page).next();
         first.unwrap_or_else(|| self.newest.get(page))
     }
@@ -259,6 +264,7 @@ impl Table {
             self.replaced.entry((page, version)).or_insert(old);
         }
         self.newest.set(page, hash);
+        self.last_replaced_by = version;
     }
 }
 

@@ -41,12 +41,12 @@ impl Database {
         let control = Control::until(deadline);
         let failed = |error| read_error(error, shared, &control);
         let mut reader = Reader::open(shared).map_err(|error| failed(RunError::Storage(error)))?;
+        let position = reader.pin_and_load_schema(&control).map_err(failed)?;
         dump(&mut reader.sql, options, &control, output, failed)?;
         if shared.is_damaged() {
             return Err(damaged().into());
         }
-        // The export ran in one transaction, so this position describes all of it.
-        Ok(reader.position().ok_or_else(damaged)?)
+        Ok(position)
     }
 }
 

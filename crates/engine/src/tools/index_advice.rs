@@ -33,14 +33,14 @@ const KEYS_MAX: usize = 4;
 impl Database {
     /// Suggests indexes for the statements of `sql`. Parameters need no values.
     pub fn suggest_indexes(&self, sql: &str, deadline: Instant) -> Result<IndexAdvice, ReadError> {
-        let shared = self.shared();
+        let (shared, control) = (self.shared(), Control::until(deadline));
         let work = || {
             let mut reader = Reader::open(shared).map_err(RunError::Storage)?;
-            reader.sql.load_schema()?;
+            reader.pin_and_load_schema(&control)?;
             let copy = SchemaCopy::of(reader, &shared.options.limits, deadline)?;
             advise(&copy, &planned_statements(sql))
         };
-        work().map_err(|error| read_error(error, shared, &Control::until(deadline)))
+        work().map_err(|error| read_error(error, shared, &control))
     }
 }
 

@@ -101,7 +101,7 @@ fn the_setting_is_part_of_the_database_and_holds_for_cached_statements() {
     assert_eq!(replica.read(QUERY).1.integer(), 1);
 }
 
-/// The setting must also apply when SQLite recompiles a cached statement while running it.
+/// The setting must also apply to a statement that was cached under an earlier schema.
 #[test]
 fn a_cached_statement_is_refused_once_its_column_is_gone() {
     let (mut node, mut other) = (Node::new(), Node::new());
@@ -123,11 +123,8 @@ fn a_cached_statement_is_refused_once_its_column_is_gone() {
         &mut Rows::default(),
     );
     assert!(ran.unwrap_err().to_string().contains(REFUSAL));
-    assert!(
-        !other.owner.is_interactive(),
-        "the rows must not stay deleted"
-    );
-    assert_eq!(other.execute("SELECT count(*) FROM p").1.integer(), 1);
+    let rows = other.run_in_transaction("SELECT count(*) FROM p");
+    assert_eq!(rows.integer(), 1, "the statement must not have run");
 }
 
 #[test]

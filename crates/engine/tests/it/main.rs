@@ -40,6 +40,7 @@ mod rules;
 mod scripts;
 mod shared_connections;
 mod sqld_functions;
+mod stale_schemas;
 mod stored_results;
 mod support;
 mod temporary;

@@ -8,8 +8,8 @@
 //!
 //! # Cached schemas
 //!
-//! Connections stay open across a delta, and reload their schema only if the schema version in page 1 changes. A diverged copy could
-//! have a different schema with the same version. So a delta is used only if the version increases, or if both the version and the
+//! A delta reaches embedded replicas and watched queries, which notice another schema only by the schema version in page 1. A diverged
+//! copy could have a different schema with the same version. So a delta is used only if the version increases, or if both the version and the
 //! schema's pages are unchanged.
 
 use std::sync::Arc;
@@ -26,12 +26,11 @@ use crate::files::at;
 use crate::files::hash::LOCK_PAGE;
 use crate::files::spill::Spill;
 use crate::images::rebuild::Prepared;
+use crate::read::schema_pages::FILE_HEADER_BYTES;
 
 /// Most pages of a delta, 1 GiB.
 const DELTA_PAGES_MAX: usize = 1 << 18;
 const FIRST: PageNo = PageNo(1);
-/// The schema's rows begin in page 1, after these bytes.
-const FILE_HEADER_BYTES: usize = 100;
 
 /// Receives one database's image. A directory has at most one receiver. Received pages stay on disk after a drop.
 #[derive(Debug)]

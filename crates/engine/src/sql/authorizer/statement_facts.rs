@@ -47,6 +47,8 @@ pub(crate) struct StatementFacts {
     pub(crate) ignored_pragma: Option<(Pragma, Option<String>)>,
     /// The statement is a SAVEPOINT, RELEASE or ROLLBACK TO.
     pub(crate) savepoint: bool,
+    /// The statement is a ROLLBACK TO.
+    pub(crate) rolls_back: bool,
     /// `true` for a script's BEGIN and `false` for its COMMIT. Both are no-ops.
     pub(crate) begins: Option<bool>,
     /// The statement's result may change even if the pages that it reads do not.
@@ -83,7 +85,9 @@ impl StatementFacts {
                 self.trigger_calls_changes |=
                     self.rows && action.is_indirect && action.second == Some("changes");
             }
-            c::SQLITE_SAVEPOINT => self.savepoint = true,
+            c::SQLITE_SAVEPOINT => {
+                (self.savepoint, self.rolls_back) = (true, action.first == Some("ROLLBACK"));
+            }
             c::SQLITE_TRANSACTION => self.begins = Some(action.first == Some("BEGIN")),
             c::SQLITE_PRAGMA if self.pragma => {
                 let pragma = pragmas::find(action.first.unwrap_or_default());
