@@ -321,8 +321,8 @@ pub(crate) fn run_on<S: ResultSink>(
         .expect("the caller has pinned a snapshot");
     let sql = &mut reader.sql;
     let options = RunOptions {
-        pages_known: &|| pinned.pages,
-        seq_known: &|| pinned.position.seq,
+        pages: pinned.pages,
+        seq: pinned.position.seq,
         stays_open,
         ..RunOptions::new(Access::Read, Rules::Request, control)
     };

@@ -85,10 +85,10 @@ pub(crate) struct RunOptions<'a> {
     /// The client's permissions. Read-only connections ignore them.
     pub(crate) rights: Rights,
     pub(crate) control: &'a Control,
-    /// Returns the page count before the first write, without asking SQLite.
-    pub(crate) pages_known: &'a dyn Fn() -> u32,
+    /// The page count before the first write.
+    pub(crate) pages: u32,
     /// The number of the last transaction that the statements see.
-    pub(crate) seq_known: &'a dyn Fn() -> Seq,
+    pub(crate) seq: Seq,
     /// Called before each statement, when none runs and there is no savepoint.
     pub(crate) before_statement: &'a dyn Fn(),
     /// Returns whether the database refuses a transaction in which dropping a table costs rows of another.
@@ -105,8 +105,8 @@ impl<'a> RunOptions<'a> {
             rules,
             rights: Rights::ALL,
             control,
-            pages_known: &|| 0,
-            seq_known: &|| Seq::ZERO,
+            pages: 0,
+            seq: Seq::ZERO,
             before_statement: &|| (),
             has_drop_protection: &|| false,
             stays_open: false,

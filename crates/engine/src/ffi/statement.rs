@@ -280,11 +280,6 @@ impl Prepared {
         self.take_status(c::SQLITE_STMTSTATUS_VM_STEP)
     }
 
-    /// Returns and resets the counter of recompilations.
-    pub(crate) fn take_recompilations(&mut self) -> u64 {
-        self.take_status(c::SQLITE_STMTSTATUS_REPREPARE)
-    }
-
     /// Returns the statement's memory use in bytes.
     pub(crate) fn bytes(&mut self) -> u64 {
         self.take_status(c::SQLITE_STMTSTATUS_MEMUSED)

@@ -156,8 +156,8 @@ impl Owner {
         self.dirty_budget = Some(budget);
     }
 
-    /// Writes the dirty pages to the WAL, so that the files hold the applied state. If there are any, it rolls back an
-    /// interactive transaction.
+    /// Writes the dirty pages to the WAL, so that the files hold the applied state. An interactive transaction stays open,
+    /// because no page changes its content.
     pub fn write_dirty_pages(&mut self) -> Result<(), EngineError> {
         self.check_poison()?;
         let Some(position) = self
@@ -166,7 +166,6 @@ impl Owner {
         else {
             return Ok(());
         };
-        self.roll_back_open()?;
         self.append_to_journal(&position)?;
         self.write(Some(position), &[], &[])
     }

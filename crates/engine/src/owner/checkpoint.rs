@@ -39,11 +39,10 @@ pub struct CheckpointReport {
 }
 
 impl Owner {
-    /// Copies applied pages from the WAL to the database file and syncs it. Pending transactions are not in the WAL and stay
-    /// where they are. It does nothing while a copier runs, while the content is unidentified, or if the disk has no room.
+    /// Copies applied pages from the WAL to the database file and syncs it. Pending transactions and an interactive one are not
+    /// in the WAL, and stay as they are. It does nothing while a copier runs, while the content is unidentified, or if the disk has no room.
     pub fn checkpoint(&mut self, mode: CheckpointMode) -> Result<CheckpointReport, EngineError> {
         self.check_poison()?;
-        self.roll_back_open()?;
         self.write_dirty_pages()?;
         if self.has_copier || !self.may_checkpoint() {
             return Ok(CheckpointReport {

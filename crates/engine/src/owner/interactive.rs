@@ -7,8 +7,10 @@
 //! The transaction runs on the owner's connection, so nothing else is written meanwhile. Its changes stay in SQLite's cache and in
 //! the overlay until [`Owner::commit_transaction`] encodes them for replication. A crash before that leaves nothing behind.
 //!
-//! Any other write, apply or checkpoint rolls the open transaction back, because it may outdate
-//! its snapshot. When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
+//! Any other write or apply rolls the open transaction back, because it may outdate its snapshot. A checkpoint does not: it only moves
+//! pages, and the overlay looks for each page's place when it is read.
+//!
+//! When SQLite refuses a statement, only that statement is undone. Any other failure ends the transaction.
 
 use std::sync::Arc;
 
@@ -73,8 +75,8 @@ impl Owner {
             rules: Rules::Request,
             rights,
             control,
-            pages_known: &|| pages,
-            seq_known: &|| base.seq,
+            pages,
+            seq: base.seq,
             before_statement: &|| release_savepoints(&wal),
             has_drop_protection: &self.drop_protection(),
             stays_open: true,

@@ -6,9 +6,10 @@
 //!
 //! Embedded replicas, watched queries and earlier releases notice another schema only by the schema version in page 1. If a restore
 //! lowered that version, a different schema could later reuse the number. A state that a recovery has abandoned can even have another
-//! schema with the present number. So if the past version or schema differs from the current one, the restore writes the current
-//! version plus one, as SQLite's backup API does. It also keeps the bit that keeps a database away from older releases, since another
-//! restore may bring the present state back. All other bytes are restored exactly.
+//! schema with the present number. FTS5 numbers its options in the same way, and no connection would notice that number going back.
+//! So if the past version or schema differs from the current one, or has a virtual table, the restore writes the current version plus
+//! one, as SQLite's backup API does. It also keeps the bit that keeps a database away from older releases, since another restore may
+//! bring the present state back. All other bytes are restored exactly.
 //!
 //! A database that was never written, such as a new branch, has no cached schemas. There the version is restored exactly too.
 
@@ -69,10 +70,7 @@ impl Owner {
         }
         let mut header = [0; PAGE_SIZE];
         self.lock()?.read_newest_page(FIRST, &mut header)?;
-        let replaces_schema_page = self.newest_schema_pages()?.is_none_or(|schema| {
-            let mut written = differing.iter().map(|(page, _)| page);
-            written.any(|page| *page != FIRST && schema.binary_search(page).is_ok())
-        });
+        let outdates_schema = self.outdates_schema(differing.iter().map(|(page, _)| *page))?;
         let present: [u8; 4] = header[SCHEMA_VERSION].try_into().expect("four bytes");
         let is_first = base.seq == Seq::ZERO;
         let mut pages = TransactionBuilder::new();
@@ -90,7 +88,7 @@ impl Owner {
                 return Err(at("restore", &self.shared.path)(error).into());
             }
             let has_other_schema = || {
-                replaces_schema_page
+                outdates_schema
                     || image[SCHEMA_VERSION] != present
                     || image[FILE_HEADER_BYTES..] != header[FILE_HEADER_BYTES..]
             };
@@ -107,11 +105,20 @@ impl Owner {
             .map(Some)
     }
 
-    /// Returns the pages of `sqlite_schema` in order, as the pending transactions leave them. Returns `None` if they are malformed.
-    fn newest_schema_pages(&self) -> Result<Option<Vec<PageNo>>, EngineError> {
+    /// Whether the newest schema has a virtual table, or lies in one of the `restored` pages other than page 1.
+    fn outdates_schema(
+        &self,
+        mut restored: impl Iterator<Item = PageNo>,
+    ) -> Result<bool, EngineError> {
         let wal = self.lock()?;
         let read = |page, into: &mut _| wal.read_newest_page(page, into);
-        let count = self.tip.page_count();
-        Ok(read_schema((&read, count), usize::MAX, &mut |_| ()))
+        let mut has_virtual_table = false;
+        let schema = read_schema((&read, self.tip.page_count()), usize::MAX, &mut |row| {
+            has_virtual_table |= row.is_virtual_table;
+        });
+        Ok(has_virtual_table
+            || schema.is_none_or(|schema| {
+                restored.any(|page| page != FIRST && schema.binary_search(&page).is_ok())
+            }))
     }
 }

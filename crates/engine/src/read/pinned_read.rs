@@ -33,7 +33,7 @@ pub struct PinnedRead {
 impl PinnedRead {
     pub fn begin(database: &Arc<Database>) -> Result<Self, ReadError> {
         let mut reader = database.readers.detach(database.shared())?;
-        // Load the schema now, because inside the transaction that would take its snapshot.
+        // The caller asks for the size of the schema before the first statement.
         let control = Control::until(Instant::now());
         let loaded = reader.pin_and_load_schema(&control);
         loaded.map_err(|error| read_error(error, database.shared(), &control))?;

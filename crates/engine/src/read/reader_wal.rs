@@ -111,17 +111,19 @@ impl ReaderWal {
         self.schema_state == self.pinned
     }
 
-    /// Returns from how many pages the connection loaded its schema, or 0 if that is not known.
-    pub(crate) fn schema_page_count(&self) -> usize {
-        self.schema_pages.as_ref().map_or(0, SchemaPages::count)
+    /// Whether the schema of the pinned state has more than so many pages.
+    pub(crate) fn has_schema_above(&self, pages: usize) -> bool {
+        let is_above = |snapshot: &Snapshot| snapshot.read_schema(pages, &mut |_| ()).is_none();
+        self.snapshot.as_ref().is_some_and(is_above)
     }
 
-    /// Ends the [tracking](Self::track) of a load of the schema. `has_snapshot` says whether SQLite's transaction is still open.
-    pub(crate) fn note_schema(&mut self, has_snapshot: bool) {
+    /// Ends the [tracking](Self::track) of a load of the schema.
+    pub(crate) fn note_schema(&mut self) {
         let pages = self.tracked.take().unwrap_or_default();
         let files = self.snapshot.as_ref().filter(|_| self.branch.is_none());
         self.schema_pages = files.and_then(|files| SchemaPages::new(files, pages));
-        (self.schema_state, self.was_read) = (self.pinned, has_snapshot);
+        // SQLite ends the read that it has begun for the schema, also inside a transaction.
+        (self.schema_state, self.was_read) = (self.pinned, false);
     }
 
     /// Starts recording the pages that SQLite reads. Invalidates its page cache, since cache hits would not be recorded.

@@ -57,13 +57,12 @@ impl Reader {
         if self.sql.connection().is_shared() {
             return self.sql.load_schema();
         }
-        if control.steps_max.is_some() && self.wal().schema_page_count() > QUICK_SCHEMA_PAGES_MAX {
+        if control.steps_max.is_some() && self.wal().has_schema_above(QUICK_SCHEMA_PAGES_MAX) {
             return Err(RunError::Budget);
         }
         self.wal().track();
-        let loaded = self.sql.load_schema_and_search_options();
-        let has_snapshot = self.sql.connection().has_snapshot();
-        self.wal().note_schema(has_snapshot);
+        let loaded = self.sql.load_schema_anew();
+        self.wal().note_schema();
         loaded
     }
 

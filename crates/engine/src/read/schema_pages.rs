@@ -1,8 +1,8 @@
-//! The pages from which a reader has loaded its schema, its statistics and the options of its FTS5 tables.
+//! The pages from which a reader has loaded its schema and its statistics.
 //!
-//! SQLite keeps these until the schema version in page 1 changes, or FTS5's own counter does. That is not enough here. `ANALYZE`
-//! changes neither number, a restore can bring one back, and some PRAGMAs do not look at them. So a reader notes each page that it
-//! reads while it loads them. What it has loaded is valid for exactly the snapshots in which those pages are the same.
+//! SQLite keeps these until the schema version in page 1 changes. That is not enough here, because `ANALYZE` leaves that number
+//! alone and some PRAGMAs do not look at it. So a reader notes each page that it reads while it loads them.
+//! What it has loaded is valid for exactly the snapshots in which those pages are the same.
 
 use std::collections::BTreeSet;
 
@@ -36,10 +36,6 @@ impl SchemaPages {
             first_schema_hash: first_schema_hash(snapshot)?,
             others: pages.into_iter().map(with_hash).collect(),
         })
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        1 + self.others.len()
     }
 
     /// Whether `snapshot` has the same pages. It reads page 1 if that was written, and no other page.

@@ -137,9 +137,10 @@ impl Sql {
                 NO_OP.to_owned()
             }
             Pragma::DataVersion => {
+                // A transaction keeps the snapshot whose number it has seen.
                 self.read_schema();
                 // SQLite begins at 1.
-                let version = (run.options.seq_known)().0 + 1;
+                let version = run.options.seq.0 + 1;
                 text(format!("SELECT {version} AS data_version"))
             }
             Pragma::DoubleQuotes => match value {

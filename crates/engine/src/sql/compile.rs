@@ -33,20 +33,10 @@ impl Sql {
         // Check even for a cached statement, which may expand views through `pragma_table_info`.
         self.check_view_memory()?;
         sink.begin_text();
-        let mut prepared = if run.describe_only {
-            // Describing does not run the statement, so SQLite would not notice a stale schema. Reload the schema, and bypass the
-            // statement cache.
-            self.read_schema();
-            None
-        } else {
-            self.cached.take(text.sql)
+        let prepared = match run.describe_only {
+            true => None,
+            false => self.cached.take(text.sql),
         };
-        if let Some(kept) = &prepared
-            && self.refused_string(kept, run)?.is_some()
-        {
-            // Recompile: the double-quoted word may name a column by now.
-            prepared = None;
-        }
         if self.unreported.count(prepared.is_some()) {
             self.unreported.report(self.connection.take_cache_stats());
         }
@@ -88,11 +78,13 @@ impl Sql {
             let is_defining = head.verb == Verb::Define;
             if head.verb != Verb::Other && run.options.access == Access::Write {
                 self.choose_stored_results(text.sql);
-                self.begin_schema_change();
+                // Even compiling can change the schema. So can the end of a script, in the place of one of its PRAGMAs.
+                if is_defining || run.options.rules == Rules::Script {
+                    self.begin_schema_change();
+                }
             }
             self.check_view_memory()?;
-            // EXPLAIN does not run its statement, so SQLite would not notice a new schema.
-            if is_defining || head.is_explained {
+            if is_defining {
                 // Reload first, so that libSQL's nested statements see the schema that it is compiling against.
                 let _account = self.connection.open_account();
                 self.read_schema();
@@ -234,13 +226,9 @@ impl Sql {
         let was_open = !connection.is_autocommit();
         let _account = connection.open_account();
         let (mut compiled, mut facts) = prepare();
-        let has_failed = matches!(compiled, Err(code) if code.primary() == Code::ERROR);
-        // The double-quoted words may come from a schema that SQLite has just loaded, or name new columns.
+        // The double-quoted words may come from a schema that SQLite has just loaded.
         let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
-        if head.verb != Verb::Define && (has_failed || is_in_doubt) {
-            // Another connection may have changed the schema, so reload it and retry. SQLite does that by itself only for some
-            // errors, such as "no such table".
-            self.read_schema();
+        if head.verb != Verb::Define && is_in_doubt {
             (compiled, facts) = prepare();
         }
         // Check for failures even after a success: libSQL ignores errors while it drops a vector index's tables.

@@ -10,7 +10,6 @@ use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::errors::error_with_code;
 use super::run::Run;
-use super::statement_kind::{StatementKind, Verb};
 use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
@@ -58,23 +57,6 @@ impl Sql {
         read.map_err(|code| engine_error(connection, code, "read a setting"))
     }
 
-    /// Returns the statement's first double-quoted string, if the database refuses them.
-    pub(super) fn refused_string<'p>(
-        &self,
-        prepared: &'p Prepared,
-        run: &mut Run<'_>,
-    ) -> Result<Option<&'p str>, RunError> {
-        let first = prepared.facts().double_quoted.first();
-        if first.is_some() && !run.allows_double_quotes {
-            run.allows_double_quotes = self
-                .allows_double_quoted_strings()
-                .map_err(RunError::Storage)?;
-        }
-        Ok(first
-            .filter(|_| !run.allows_double_quotes)
-            .map(String::as_str))
-    }
-
     /// Fails if the statement has a double-quoted string that the database refuses.
     pub(super) fn check_double_quotes(
         &self,
@@ -82,66 +64,46 @@ impl Sql {
         statement: usize,
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
-        self.refused_string(prepared, run)?.map_or(Ok(()), |word| {
-            // The message begins like SQLite's own.
-            let message = format!(
-                "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
-                 double_quoted_strings = OFF"
-            );
-            Err(error_with_code(message, Code(Code::ERROR), statement))
-        })
+        let Some(word) = prepared.facts().double_quoted.first() else {
+            return Ok(());
+        };
+        if !run.allows_double_quotes {
+            let allows = self.allows_double_quoted_strings();
+            run.allows_double_quotes = allows.map_err(RunError::Storage)?;
+        }
+        if run.allows_double_quotes {
+            return Ok(());
+        }
+        // The message begins like SQLite's own.
+        let message = format!(
+            "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
+             double_quoted_strings = OFF"
+        );
+        Err(error_with_code(message, Code(Code::ERROR), statement))
     }
 
-    /// Repeats the check for double-quoted strings after a statement has run. New ones can appear if SQLite recompiled it after a
-    /// schema change, or parsed an added column's expressions. Returns whether the check read the database.
-    pub(super) fn check_double_quotes_again(
-        &mut self,
+    /// Repeats that check after an `ALTER TABLE` has run, because SQLite parses an added column's expressions only then.
+    pub(super) fn check_altered_double_quotes(
+        &self,
         prepared: &mut Prepared,
         statement: usize,
         run: &mut Run<'_>,
-    ) -> Result<bool, RunError> {
-        let mut words = take_double_quoted_strings();
-        let had_some = !prepared.facts().double_quoted.is_empty();
-        if words.is_empty() && !had_some {
-            return Ok(false);
-        }
-        let was_recompiled = prepared.take_recompilations() > 0;
-        if had_some {
-            // The database allows double-quoted strings. After a recompilation, drop the words that now name a column.
-            let known = &mut prepared.facts_mut().double_quoted;
-            known.retain(|word| !was_recompiled || words.contains(word));
-            return Ok(false);
+    ) -> Result<(), RunError> {
+        let facts = prepared.facts();
+        if facts.altered_table.is_none() || !facts.double_quoted.is_empty() {
+            return Ok(());
         }
         // Keep only the statement's own words. Others may come from the schema, which SQLite has loaded meanwhile.
-        let sql = prepared.sql();
-        let verb = StatementKind::of(sql).verb;
-        match verb {
-            Verb::Define if prepared.facts().altered_table.is_some() => words.retain(|word| {
-                let mut inner = tokens(sql).skip_while(|token| !token.is("("));
-                inner.any(|token| token.text.starts_with('"') && unquoted(token.text) == *word)
-            }),
-            Verb::Other if was_recompiled => {
-                let compiles = self.connection.prepare(&to_c_string(sql), false).is_ok();
-                words = take_double_quoted_strings();
-                words.retain(|_| compiles);
-            }
-            Verb::Define | Verb::Other | Verb::Pragma | Verb::Vacuum => words.clear(),
-        }
-        let has_some = !words.is_empty();
+        let mut words = take_double_quoted_strings();
+        words.retain(|word| {
+            let mut inner = tokens(prepared.sql()).skip_while(|token| !token.is("("));
+            inner.any(|token| token.text.starts_with('"') && unquoted(token.text) == *word)
+        });
         prepared.facts_mut().double_quoted = words;
-        let checked = self.check_double_quotes(prepared, statement, run);
-        if checked.is_err()
-            && run.options.stays_open
-            && verb == Verb::Other
-            && !prepared.is_read_only()
-        {
-            // Roll back the whole transaction: the statement has written, and has no savepoint of its own.
-            self.roll_back().map_err(RunError::Storage)?;
-        }
-        checked.map(|()| has_some)
+        self.check_double_quotes(prepared, statement, run)
     }
 }
 
 fn to_c_string(sql: &str) -> CString {
-    CString::new(sql).expect("neither our PRAGMAs nor a compiled statement have a zero byte")
+    CString::new(sql).expect("our PRAGMAs have no zero byte")
 }

@@ -76,7 +76,7 @@ impl Sql {
         )
     }
 
-    /// Makes SQLite reload the schema if another connection has changed it. On a reader, this takes the snapshot.
+    /// Makes SQLite load the schema if it has dropped it, or if the schema version differs. On a reader, this takes the snapshot.
     pub(super) fn read_schema(&self) {
         // Ignore errors: the client's statement hits them too.
         let _ = self

@@ -81,7 +81,7 @@ impl<'a> Run<'a> {
     }
 
     fn pages(&self) -> u32 {
-        self.pages.unwrap_or_else(self.options.pages_known)
+        self.pages.unwrap_or(self.options.pages)
     }
 
     pub(super) fn is_step_limited(&self) -> bool {
@@ -164,6 +164,9 @@ impl Sql {
             ..
         } = *prepared.facts();
         self.ran_volatile |= volatile | pragma;
+        if run.options.access == Access::Write && (schema || prepared.facts().optimizes) {
+            self.begin_schema_change();
+        }
         run.allows_double_quotes &= !sets_double_quotes && !savepoint;
         if !is_read_only {
             let changed = prepared
@@ -219,15 +222,8 @@ impl Sql {
             connection.report_rows(rows_read, rows_written);
         }
         let steps = prepared.take_steps();
-        // Check after a SQL error too, because a failed statement may keep some of its rows.
-        let has_read = matches!(stepped, Ok(()) | Err(RunError::Sql(_)))
-            && self.check_double_quotes_again(prepared, statement, run)?;
-        if has_read && is_read_only && self.connection.is_autocommit() {
-            // Run the query again: outside a transaction, the check took a new snapshot, and the result must match that one.
-            sink.reset();
-            sink.begin_text();
-            run.statement = statement;
-            return self.run_one(prepared, params, is_last, run, sink);
+        if matches!(stepped, Ok(()) | Err(RunError::Sql(_))) {
+            self.check_altered_double_quotes(prepared, statement, run)?;
         }
         stepped?;
         if prepared.facts().rolls_back {
@@ -299,7 +295,6 @@ impl Sql {
         if !is_read_only {
             run.pages = Some(self.page_count().map_err(RunError::Storage)?);
         }
-        // A reader knows its page count only now, because the first step took the snapshot.
         let pages_after = run.pages();
         statistics.changed_db |= !is_read_only && pages_after != pages_before;
         statistics.size_after = u64::from(pages_after) * PAGE_SIZE as u64;

@@ -12,7 +12,8 @@
 //! |---|---|
 //! | The writer's transaction is refused or discarded. Another node's is applied or replayed. A past state is restored. | The checksum is no longer the connection's, so it is closed: `owner/connection.rs`. |
 //! | The writer rolls back a statement that may have changed the schema, or returns to a savepoint after one. | [`SchemaChange`] |
-//! | A reader takes a later snapshot, or goes from a branch view to the files. | The pages of the schema differ: `read/schema_pages.rs`. |
+//! | A reader takes a later snapshot, or goes from a branch view to the files. | The pages of the schema differ: `read/schema_pages.rs`. FTS5 notices new options by a counter of its own. |
+//! | A restore takes that counter back. | The restore raises the schema version: `owner/restore.rs`. |
 //! | A shared connection goes to another database. | Its pool is chosen by the schema's content: `state/connection_pool.rs`. |
 
 use std::ffi::CString;
@@ -21,7 +22,7 @@ use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::sql::tokens;
 
 use super::errors::{engine_error, error_with_code, failure};
-use super::{RunError, Sql, search_caches};
+use super::{RunError, Sql};
 use crate::ffi::{Code, refusal, take_memory_growth};
 
 /// Whether the connection itself has run a statement that may have changed its schema or its statistics.
@@ -51,17 +52,9 @@ impl Sql {
         }
     }
 
-    /// Loads the schema anew, and reads the options that FTS5 will load later. So it reads every page that the connection relies on.
-    pub(crate) fn load_schema_and_search_options(&mut self) -> Result<(), RunError> {
-        self.load_schema_anew()?;
-        search_caches::read_options(&self.connection).map_err(|code| {
-            self.loaded_schema_bytes = None;
-            RunError::Storage(engine_error(&self.connection, code, "read the schema"))
-        })
-    }
-
+    /// Drops all that the connection has derived from the database, apart from cached pages, and loads the schema.
     #[cold]
-    fn load_schema_anew(&mut self) -> Result<(), RunError> {
+    pub(crate) fn load_schema_anew(&mut self) -> Result<(), RunError> {
         (self.loaded_schema_bytes, self.schema_change) = (None, SchemaChange::None);
         self.cached.clear();
         // SQLite reads the schema for this PRAGMA.
@@ -97,7 +90,7 @@ impl Sql {
         Ok(())
     }
 
-    /// Notes that a statement which may change the schema or the statistics is about to be compiled.
+    /// Notes that a statement which may change the schema or the statistics is about to be compiled or run.
     pub(super) fn begin_schema_change(&mut self) {
         if self.schema_change == SchemaChange::None {
             self.schema_change = SchemaChange::Uncommitted;

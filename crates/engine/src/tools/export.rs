@@ -58,7 +58,6 @@ fn dump(
     output: DumpOutput,
     failed: impl Fn(RunError) -> ReadError,
 ) -> Result<(), ExportError> {
-    sql.load_schema().map_err(&failed)?;
     sql.begin_read().map_err(ReadError::from)?;
     let mut schema = SchemaReader::default();
     read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;

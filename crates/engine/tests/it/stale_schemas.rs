@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use tidemark_engine::{Admission, ExecuteError, Growth, PinnedRead, UsedPages};
+use tidemark_engine::{Admission, Control, ExecuteError, Growth, PinnedRead, ReadError, UsedPages};
 use tidemark_protocol::{
     ConnectionState, Failure, FailureKind, PAGE_SIZE, PageNo, Rights, Transaction, Value,
 };
@@ -279,10 +279,72 @@ fn the_writer_forgets_statistics_that_were_never_committed() {
     for loss in LOSSES {
         let mut node = Node::new();
         node.commit(SKEWED);
-        node.lose(loss, &["UPDATE t SET a = b, b = a", "ANALYZE"]);
-        let searched = node.execute(SEARCH).1;
-        assert!(searched.statements[0].statistics.rows_read < 10, "{loss:?}");
+        let grow = "INSERT INTO t SELECT 1, x.a * 1000 + y.a FROM t x, t y WHERE y.a < 30";
+        for analyze in [
+            "ANALYZE",
+            "PRAGMA optimize = 0x10002",
+            "SELECT * FROM pragma_optimize(0x10002)",
+        ] {
+            node.lose(loss, &["UPDATE t SET a = b, b = a", grow, analyze]);
+            let read = node.execute(SEARCH).1.statements[0].statistics.rows_read;
+            assert!(read < 10, "{loss:?} after {analyze}: {read}");
+        }
     }
+}
+
+#[test]
+fn the_writer_forgets_a_format_version_of_fts5_that_was_never_committed() {
+    for loss in LOSSES {
+        let mut node = Node::new();
+        node.commit("CREATE VIRTUAL TABLE f USING fts5(x); INSERT INTO f VALUES ('a'), ('b')");
+        node.commit("INSERT INTO f (f, rank) VALUES ('secure-delete', 1)");
+        let delete = "DELETE FROM f WHERE rowid = 1";
+        node.lose(loss, &[delete, "SELECT * FROM f('b')"]);
+        node.commit(delete);
+        let version = node.read("SELECT v FROM f_config WHERE k = 'version'").1;
+        assert_eq!(version.integer(), 5, "{loss:?}");
+    }
+}
+
+#[test]
+fn loading_another_schema_does_not_give_a_transaction_its_snapshot() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t (a)");
+    let mut open = PinnedRead::begin(&node.database).unwrap();
+    node.commit("CREATE INDEX i ON t (a)");
+    let mut rows = Rows::default();
+    open.read(&[statement("SAVEPOINT s")], &soon(), &mut rows)
+        .unwrap();
+    assert_eq!(open.position(), None);
+    let inserted = node.commit("INSERT INTO t VALUES (1)").header().next;
+    let count = [statement("SELECT count(*) FROM t")];
+    let read = open.read(&count, &soon(), &mut rows).unwrap();
+    assert_eq!((read, rows.integer()), (inserted, 1));
+}
+
+#[test]
+fn a_read_with_a_step_limit_leaves_a_large_schema_to_another_thread() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t (a)");
+    let read_quickly = |node: &Node| {
+        let control = Control {
+            steps_max: Some(10_000),
+            ..soon()
+        };
+        node.database.read(
+            &[statement("SELECT * FROM t")],
+            &control,
+            &mut Rows::default(),
+        )
+    };
+    read_quickly(&node).unwrap();
+    let wide = "a".repeat(1000);
+    let tables = (0..100).map(|number| format!("CREATE TABLE t{number} ({wide});"));
+    node.commit(&String::from_iter(tables));
+    assert!(matches!(read_quickly(&node), Err(ReadError::Budget { .. })));
+    node.read("SELECT * FROM t");
+    node.commit("INSERT INTO t VALUES (zeroblob(9000))");
+    read_quickly(&node).unwrap();
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(crate) struct StatementFacts {
     pub(crate) trigger_calls_changes: bool,
     /// The statement runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
     pub(crate) checks_integrity: bool,
+    /// The statement runs `optimize`, as a PRAGMA or as a table, which may gather new statistics.
+    pub(crate) optimizes: bool,
     /// The statement is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
     /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
@@ -66,10 +68,10 @@ impl StatementFacts {
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.writes_temp();
-        self.checks_integrity |= matches!(action.code, c::SQLITE_PRAGMA | c::SQLITE_READ)
-            && action
-                .first
-                .is_some_and(|name| among(&INTEGRITY_PRAGMAS, name));
+        if let (c::SQLITE_PRAGMA | c::SQLITE_READ, Some(name)) = (action.code, action.first) {
+            self.checks_integrity |= among(&INTEGRITY_PRAGMAS, name);
+            self.optimizes |= among(&["optimize", "pragma_optimize"], name);
+        }
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
                 self.rows = true;
