@@ -10,7 +10,7 @@ use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
 use tidemark_protocol::index_advice::IndexAdvice;
-use tidemark_protocol::node::{NodeStatus, Verification};
+use tidemark_protocol::node::{Integrity, NodeStatus, Verification};
 use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{FailureKind, Reads};
@@ -525,6 +525,20 @@ impl Client {
         self.call(&self.new_call(Method::POST, path, Effect::None))
             .await?
             .result()
+    }
+
+    /// Makes the node that answers run SQLite's integrity check on its copy of a database, which is given as for
+    /// [`Client::verify_database`]. Returns `None` if the node is older than 0.5.0, and so has no such check.
+    pub async fn check_integrity(&self, name_or_uuid: &str) -> Result<Option<Integrity>, Error> {
+        let name = path_segment(name_or_uuid)?;
+        let path = format!("/tidemark/v1/databases/{name}/integrity_check");
+        match self
+            .call(&self.new_call(Method::POST, path, Effect::None))
+            .await
+        {
+            Err(error) if is_missing_route(&error) => Ok(None),
+            reply => reply?.result().map(Some),
+        }
     }
 
     /// Returns the plan of a query, and the indexes that would improve it. Nothing runs, so parameters need no values.

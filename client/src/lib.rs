@@ -159,7 +159,7 @@ pub use tidemark_protocol::history_search::{
 pub use tidemark_protocol::index_advice::{IndexAdvice, SuggestedIndex};
 pub use tidemark_protocol::load::{DatabaseLoad, Load, LoadOrder, LoadReport};
 pub use tidemark_protocol::node::{
-    DatabaseStatus, Difference, HistoryEntry, HistoryQuery, NodeStatus, ReplicaStatus,
+    DatabaseStatus, Difference, HistoryEntry, HistoryQuery, Integrity, NodeStatus, ReplicaStatus,
     RevokedToken, Role, SchemaChange, SchemaEdit, SchemaEditKind, Verification,
 };
 pub use tidemark_protocol::pattern::MatchedDatabase;

@@ -133,3 +133,17 @@ tests:
           - {labels: '{alertname="TidemarkDiskFull", instance="a"}', value: 1}
           - {labels: '{alertname="TidemarkMemoryNearlyFull", instance="a"}', value: 1}
           - {labels: '{alertname="TidemarkFileHandlesNearlyUsed", instance="a"}', value: 1}
+
+  - name: a corrupt database, a check that never finishes, and one that finishes at its second try
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_history_corrupt_databases{instance="a"}', values: 0 1x1500}
+      - {series: 'tidemark_history_unchecked_databases{instance="b"}', values: 0 1x1500}
+      - {series: 'tidemark_history_corrupt_databases{instance="c"}', values: 0x1501}
+      - {series: 'tidemark_history_unchecked_databases{instance="c"}', values: 1x360 0x1140}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="TidemarkDatabaseCorrupt", instance="a"}', value: 1}
+          - {labels: '{alertname="TidemarkIntegrityUnchecked", instance="b"}', value: 1}

@@ -96,6 +96,13 @@ groups:
         annotations:
           summary: "a database is damaged, or its files failed, on {{ $labels.instance }}"
 
+      - alert: TidemarkDatabaseCorrupt
+        expr: tidemark_history_corrupt_databases > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} databases fail SQLite's integrity check on {{ $labels.instance }}, and so on every copy"
+
       - alert: TidemarkReplicaStorageFailed
         expr: increase(tidemark_replica_storage_failures_total[15m]) > 0
         labels: {severity: page}
@@ -257,6 +264,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has a history that was not proved for {{ $value | humanizeDuration }}"
+
+      # An incomplete check is repeated after 6 hours.
+      - alert: TidemarkIntegrityUnchecked
+        expr: tidemark_history_unchecked_databases > 0
+        for: 24h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot finish the integrity check of {{ $value }} databases"
 
       - alert: TidemarkBackupLate
         expr: time() - (tidemark_history_copied_timestamp_seconds > 0) > 300

@@ -21,8 +21,8 @@ pub use self::operation::{
 };
 pub use self::results::{Deleted, Difference, OperationResult, Preview, Restored, SchemaChange};
 pub use self::status::{
-    DatabaseReplica, DatabaseReplicas, DatabaseStatus, NodeStatus, RefusedSource, ReplicaStatus,
-    Role, Verification,
+    DatabaseReplica, DatabaseReplicas, DatabaseStatus, Integrity, NodeStatus, RefusedSource,
+    ReplicaStatus, Role, Verification,
 };
 pub use self::traits::{Admin, Health, Lists, Names, Node, Sql};
 use crate::attributes::Restrictions;

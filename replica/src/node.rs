@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_catalogue::count_commits;
+use tidemark_engine::VERIFY_TIMEOUT;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::CommitScope;
 use tidemark_protocol::lease::Ticket;
 use tidemark_protocol::node::{
-    DatabaseInfo, DatabaseList, DatabaseStatus, ListDatabases, NodeStatus, OperationResult,
-    RefusedSource, RevokedToken, Role, Verification,
+    DatabaseInfo, DatabaseList, DatabaseStatus, Integrity, ListDatabases, NodeStatus,
+    OperationResult, RefusedSource, RevokedToken, Role, Verification,
 };
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
@@ -25,7 +26,7 @@ use tidemark_replication::read::verify;
 use tokio::time::Instant;
 
 use crate::config::{FAILOVER_TIMEOUT, REOPEN_TIMEOUT};
-use crate::copy::DatabaseCopy;
+use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::demand::ReadableCopy;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
@@ -56,6 +57,9 @@ impl Admin for Replica {
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         Ok(match operation {
             Operation::Verify(database) => self.verify_copy(database).await?.into(),
+            Operation::CheckIntegrity(database) => {
+                self.check_integrity(database, &call).await?.into()
+            }
             Operation::Export(database, options, output) => {
                 let export = export::export(&self.state, database, options, call, output);
                 export.await?.into()
@@ -309,7 +313,10 @@ impl Health for Replica {
 }
 
 impl Replica {
-    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
+    async fn copy_to_check(
+        &self,
+        database: DatabaseId,
+    ) -> Result<(Arc<DatabaseCopy>, Arc<OpenCopy>), Failure> {
         let Some(copy) = self.state.copy_by_uuid(database) else {
             let message = format!("database {database} is not on this replica");
             return Err(Failure::new(FailureKind::NoDatabase, message));
@@ -318,6 +325,26 @@ impl Replica {
             let message = format!("the copy of database {database} cannot be read now");
             return Err(Failure::new(FailureKind::Damaged, message));
         };
+        Ok((copy, open))
+    }
+
+    async fn check_integrity(
+        &self,
+        database: DatabaseId,
+        call: &Call,
+    ) -> Result<Integrity, Failure> {
+        let (copy, open) = self.copy_to_check(database).await?;
+        let until = call
+            .expires
+            .min((Instant::now() + VERIFY_TIMEOUT).into_std());
+        let threads = &*self.state.resources.threads;
+        let integrity = open.database.check_integrity(threads, until).await;
+        copy.report_damage(&open.database);
+        Ok(integrity)
+    }
+
+    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
+        let (copy, open) = self.copy_to_check(database).await?;
         let verified = self.state.on_thread(move || {
             let verified = verify(&open.database);
             copy.report_damage(&open.database);

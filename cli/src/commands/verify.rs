@@ -2,8 +2,9 @@
 //!
 //! 1. Every node reports each database's position: its sequence number and content checksum. Two copies with the same sequence number
 //!    but different checksums have diverged.
-//! 2. Once all copies report the same position, every node recomputes the checksum from its pages, to detect corruption.
+//! 2. Once all copies report the same position, every node recomputes the checksum from its pages, to detect damage.
 //! 3. Concurrent writes change the positions, so these steps repeat until the copies agree or the deadline passes.
+//! 4. One node runs SQLite's integrity check on each database, to detect corruption that all copies share.
 //!
 //! The leader of every cell (Raft group) is always compared too. The command fails if a leader cannot be checked.
 //!
@@ -11,6 +12,7 @@
 
 mod cells;
 mod copies;
+mod integrity;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +27,13 @@ use tidemark_host::Deadline;
 use tidemark_host::DiskPath;
 use tidemark_protocol::cluster::ClusterNode;
 use tidemark_protocol::{DatabaseId, NodeId};
+use tidemark_recovery::IntegrityReport;
 use tidemark_recovery::verify::{self as offline, CATALOGUE, request_name};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::copies::{Copy, Verdict, all_at_one_position, compare_copies};
+use self::integrity::Checker;
 use crate::access::{Access, Nodes, TokenArgs};
 use crate::output::{blank_table, render_table};
 use crate::terminal;
@@ -63,8 +67,12 @@ pub(crate) struct Args {
     #[arg(long, env = "TIDEMARK_DATA_KEY_FILE", value_name = "FILE")]
     data_key_file: Option<PathBuf>,
 
-    /// Have indexes compared with their tables, too (SQLite's integrity_check instead of quick_check)
-    #[arg(long, requires = "data")]
+    /// Only compare checksums, and leave out SQLite's integrity check, which finds corruption that all copies share
+    #[arg(long, conflicts_with = "full")]
+    checksums_only: bool,
+
+    /// Have indexes compared with their tables, too. This is the default
+    #[arg(long)]
     full: bool,
 
     /// Of a replica, set damaged copies aside; of a voter, mark them to be fetched, if another voter has them (the
@@ -80,7 +88,8 @@ pub(crate) struct Args {
     deadline: Duration,
 }
 
-/// Compares the nodes. An error if any copy differs, is not intact, or stays behind, or if a leader was left out.
+/// Compares the nodes. An error if any copy differs, is not intact, or stays behind, if a database is corrupt, or if a leader or
+/// an integrity check was left out.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let deadline = Deadline::after(args.deadline);
     if let Some(directory) = &args.data {
@@ -89,7 +98,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 &DiskPath::system(directory),
                 args.data_key_file.as_deref(),
             )?,
-            depth: if args.full { Depth::Full } else { Depth::Quick },
+            depth: if args.checksums_only {
+                Depth::Checksums
+            } else {
+                Depth::Full
+            },
             repair: args.repair,
             output: terminal::OUTPUT,
         };
@@ -159,7 +172,22 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let known = map.ok().flatten().map(|map| map.nodes);
     let mut others = known.unwrap_or_default();
     others.retain(|other| nodes.iter().all(|node| node.id() != other.node));
-    report(&nodes, &databases, &left_out, &others)
+    print_copies(&nodes, &databases, &left_out, &others)?;
+    let mut checked = IntegrityReport::default();
+    if !args.checksums_only {
+        let mut checker = Checker::new(&nodes);
+        for database in databases.values() {
+            if let Some(integrity) = checker.check(database).await {
+                checked.add(&database.name, &integrity, terminal::OUTPUT)?;
+            }
+        }
+    }
+    match (judge_copies(&databases, &left_out), checked.summary()) {
+        (Ok(()), None) => print_agreement(&nodes, databases.len(), args.checksums_only),
+        (Ok(()), Some(summary)) => bail!("the copies are identical, but {summary}"),
+        (Err(error), Some(summary)) => bail!("{error}. Also, {summary}"),
+        (Err(error), None) => Err(error),
+    }
 }
 
 /// A node under comparison.
@@ -453,8 +481,8 @@ impl Database {
     }
 }
 
-/// Prints the result. `left_out` names the cells and leaders that were not checked, and `others` the nodes that were not compared.
-fn report(
+/// Prints all copies. `left_out` names the cells and leaders that were not checked, and `others` the nodes that were not compared.
+fn print_copies(
     nodes: &[Node],
     databases: &BTreeMap<Key, Database>,
     left_out: &[String],
@@ -507,7 +535,11 @@ fn report(
             "not compared: {names}. To compare them too, name all nodes in `tidemark login`, or with --url and a token"
         )?;
     }
+    Ok(())
+}
 
+/// Fails unless all copies agree, and no part of the cluster was left out.
+fn judge_copies(databases: &BTreeMap<Key, Database>, left_out: &[String]) -> anyhow::Result<()> {
     let named = |verdict: Verdict| -> Vec<&str> {
         let databases = databases
             .values()
@@ -528,6 +560,15 @@ fn report(
         left_out.is_empty(),
         "the check is incomplete: the copies above agree, but a part of the cluster was not checked"
     );
+    Ok(())
+}
+
+fn print_agreement(nodes: &[Node], count: usize, checksums_only: bool) -> anyhow::Result<()> {
+    let mut out = terminal::stdout();
+    match checksums_only {
+        true => writeln!(out, "SQLite's integrity check was left out")?,
+        false => writeln!(out, "SQLite's integrity check found no problem")?,
+    }
     let sees_all = nodes.iter().any(|node| node.lists(DatabaseId::CATALOGUE));
     let which = if sees_all {
         ""
@@ -537,8 +578,7 @@ fn report(
     let urls: Vec<&str> = nodes.iter().map(|node| node.url.as_str()).collect();
     writeln!(
         out,
-        "all copies agree: {} databases{which} on {}",
-        databases.len(),
+        "all copies agree: {count} databases{which} on {}",
         urls.join(", ")
     )?;
     Ok(())

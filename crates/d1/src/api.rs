@@ -143,6 +143,10 @@ fn entries() -> Vec<Entry<D1Gateway>> {
         post("/tidemark/v1/databases", from_template::create),
         put("/tidemark/v1/databases/{database}", from_template::ensure),
         post("/tidemark/v1/databases/{database}/verify", copies::verify),
+        post(
+            "/tidemark/v1/databases/{database}/integrity_check",
+            copies::check_integrity,
+        ),
         get(
             "/tidemark/v1/databases/{database}/replicas",
             copies::replicas,

@@ -76,7 +76,8 @@ pub use state::connection_pool::ConnectionPools;
 pub use state::idle::{IdleRule, close_idle_connections};
 pub use state::listeners::{Batch, Listener, ListenerGuard, Listeners};
 pub use tools::export::{FileError, SqliteFile};
-pub use tools::inspect::{Depth, Inspection, Stored, inspect};
+pub use tools::inspect::{Depth, Inspection, Stored, check_file, inspect};
+pub use tools::integrity::CORRUPTION_ADVICE;
 pub use tools::layout::table_layout;
 pub use tools::verify::{VERIFY_RATE, VERIFY_TIMEOUT, VerifyError};
 

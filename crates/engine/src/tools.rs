@@ -3,5 +3,6 @@
 pub(crate) mod export;
 pub(crate) mod index_advice;
 pub(crate) mod inspect;
+pub(crate) mod integrity;
 pub(crate) mod layout;
 pub(crate) mod verify;

@@ -25,6 +25,11 @@ pub trait Databases: Send + Sync + 'static {
     /// Returns the jurisdiction of a database, even of a deleted one. It decides which store gets the backup.
     async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure>;
 
+    /// Returns the name of a database that the catalogue lists now.
+    fn listed_name(&self, _database: LocalId) -> Option<String> {
+        None
+    }
+
     /// Returns the jurisdiction of a database that the catalogue lists now, without waiting.
     fn listed_jurisdiction(&self, _database: LocalId) -> Option<String> {
         None

@@ -17,7 +17,9 @@ use tidemark_host::budget::Pool;
 use tidemark_host::{DiskPath, Environment, SystemDisk, TcpConnector, ThreadPool};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::render::Discard;
-use tidemark_protocol::{Failure, Incarnation, LocalId, Position, Seq, Statement, Transaction};
+use tidemark_protocol::{
+    Failure, Incarnation, LocalId, PageNo, Position, Seq, Statement, Transaction,
+};
 
 use crate::{Archive, ArchiveConfig, Databases, PastPages};
 
@@ -143,6 +145,27 @@ impl Voter {
             .lock()
             .restore(past.hashes(), read, &self.stamp(), &[]);
         Some(self.commit(to, restored.unwrap()?).await)
+    }
+
+    /// Corrupts a database that has only [`TABLE`]: the table gets an index, and a row that the index lacks.
+    pub(crate) async fn write_past_an_index(&self, to: &Arc<TestDatabase>) {
+        const INDEX: PageNo = PageNo(3);
+        self.write(to, "CREATE INDEX i ON t(n)").await;
+        let mut before = to.database.snapshot().unwrap();
+        self.write(to, INSERT).await;
+        let mut hashes = to.database.snapshot().unwrap().known_hashes();
+        hashes[2] = before.known_hashes()[2];
+        let mut after = to.database.snapshot().unwrap();
+        let read = |page, into: &mut _| {
+            let from = if page == INDEX {
+                &mut before
+            } else {
+                &mut after
+            };
+            from.page(page, into).map_err(std::io::Error::other)
+        };
+        let written = to.owner.lock().restore(&hashes, read, &self.stamp(), &[]);
+        self.commit(to, written.unwrap().unwrap()).await;
     }
 
     /// Begins a new segment in the history of a database.

@@ -10,12 +10,14 @@
 //! 5. `losses` compares the result with the newest known position, and reports corruption that may hide later writes. `forks` finds
 //!    sources that contradict each other, and `uncatalogued` databases that the catalogue lacks. `ends` determines up to which time
 //!    missing writes can be detected.
-//! 6. `new_cell` prints the result, and fills the data directory of a new node. Or `sqlite_files` writes single databases.
+//! 6. `new_cell` prints the result, and fills the data directory of a new node. Or `sqlite_files` writes single databases. Both
+//!    have SQLite check each state, and `integrity` reports that. A corrupt database is recovered all the same.
 
 mod cells;
 mod ends;
 mod evidence;
 mod forks;
+mod integrity;
 mod losses;
 mod moves;
 mod new_cell;
@@ -31,6 +33,7 @@ mod workspace;
 use std::{fmt, io};
 
 pub use self::evidence::Goal;
+pub use self::integrity::IntegrityReport;
 pub use self::new_cell::{AbandonedWrites, Recovery, make_cell, report};
 pub use self::options::Options;
 use self::source::Source;

@@ -11,11 +11,12 @@ use tidemark_archive::{Appender, Start};
 use tidemark_catalogue::Catalogue;
 use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_encryption::{DataKey, EncryptedDisk};
-use tidemark_engine::Prepared;
+use tidemark_engine::{Prepared, check_file};
 use tidemark_history::backup::BackupStore;
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
+use tidemark_protocol::node::Integrity;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq};
 use tidemark_server::{encrypt_new_directory, unlock_folder};
 
@@ -23,7 +24,7 @@ use super::evidence::{Evidence, Goal, age, is_restored_from};
 use super::moves::Moves;
 use super::options::Keys;
 use super::surviving_copies::install;
-use super::{Options, Output, SearchResult, Source, SourceSet, Workspace, cells};
+use super::{IntegrityReport, Options, Output, SearchResult, Source, SourceSet, Workspace, cells};
 
 /// A message lists at most this many databases.
 const NAMES_MAX: usize = 10;
@@ -77,7 +78,8 @@ impl Recovery<'_> {
     }
 }
 
-/// Prints the state of every database. Fails if anything is missing, unless the operator accepts that.
+/// Prints the state of every database. Fails if anything is missing, unless the operator accepts that. Also fails if a database
+/// is corrupt, or may be.
 pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
     let (keys, mut scratch) = (
         Keys::read(recovery.options)?,
@@ -86,9 +88,16 @@ pub fn report(recovery: Recovery<'_>) -> anyhow::Result<()> {
     if keys.all.is_some() && tidemark_engine::CAN_MAP_ENCRYPTED_FILES {
         scratch = EncryptedDisk::over(&scratch, &DataKey::generate());
     }
-    recovery.open(&scratch, &keys, |remains| find_all(remains, recovery, None))?;
+    let mut checked = IntegrityReport::default();
+    recovery.open(&scratch, &keys, |remains| {
+        find_all(remains, recovery, None, &mut checked)
+    })?;
     let done = "nothing was written: add --data DIR to make a cell of these states";
-    Ok(writeln!(recovery.output, "{done}")?)
+    writeln!(recovery.output, "{done}")?;
+    match checked.summary() {
+        Some(summary) => bail!("these states can be recovered, but {summary}"),
+        None => Ok(()),
+    }
 }
 
 /// Prints the same as [`report`], and makes the data directory of a new cell.
@@ -184,7 +193,14 @@ fn fill_data_directory(
         .replayed
         .create_dir()
         .context("make a scratch folder")?;
-    let (positions, verdict) = find_all(remains, recovery, Some(&target))?;
+    let mut checked = IntegrityReport::default();
+    let (positions, mut verdict) = find_all(remains, recovery, Some(&target), &mut checked)?;
+    if let Some(summary) = checked.summary() {
+        recovery.output.note(format_args!("warning: {summary}"));
+    }
+    if checked.has_corrupt() {
+        verdict.push_str(", but has corrupt databases");
+    }
     let epoch = new_epoch(
         positions
             .values()
@@ -218,6 +234,7 @@ fn find_all(
     remains: &SourceSet<'_>,
     recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
+    checked: &mut IntegrityReport,
 ) -> anyhow::Result<(HashMap<LocalId, Position>, String)> {
     let (options, goal) = (recovery.options, recovery.goal);
     let (listing, catalogue) = match remains.catalogue(goal)? {
@@ -242,8 +259,8 @@ fn find_all(
             writeln!(out, "{name}: left out, because it was erased later")?;
             continue;
         }
-        let found = find(remains, database, (&catalogue, &moves), goal, target);
-        let found = found.with_context(|| format!("recover {name}"))?;
+        let found = find(remains, database, (&catalogue, &moves), recovery, target);
+        let (found, integrity) = found.with_context(|| format!("recover {name}"))?;
         let mut losses = remains.losses(&found);
         match (
             remains.describe_abandoned(&found, &catalogue),
@@ -256,6 +273,9 @@ fn find_all(
             (None, _) => {}
         }
         writeln!(out, "{name}: {}", found.describe(!losses.is_empty()))?;
+        if let Some(integrity) = &integrity {
+            checked.add(&name, integrity, out)?;
+        }
         if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
             losses.push(PREDATES_CELLS_WARNING.to_owned());
         }
@@ -360,20 +380,29 @@ fn find_all(
     Ok((positions, verdict))
 }
 
+/// Finds the state of one database, and writes it below `target`. Also returns the result of its integrity check, if one ran.
 fn find<'s>(
     remains: &'s SourceSet<'s>,
     database: LocalId,
     (catalogue, moves): (&Catalogue, &Moves),
-    goal: Goal,
+    recovery: Recovery<'_>,
     target: Option<&Target<'_>>,
-) -> anyhow::Result<SearchResult<'s>> {
+) -> anyhow::Result<(SearchResult<'s>, Option<Integrity>)> {
+    let (goal, checks) = (recovery.goal, !recovery.options.checksums_only);
+    let rebuild = |file: Option<&DiskPath>| {
+        let found = remains.state(database, Some(catalogue), goal, file)?;
+        let integrity = file.filter(|_| checks).map(check_file).transpose()?;
+        anyhow::Ok((found, integrity))
+    };
     let Some(target) = target else {
-        return remains.state(database, Some(catalogue), goal, None);
+        let scratch = checks.then(|| remains.workspace.new_path());
+        let rebuilt = rebuild(scratch.as_ref())?;
+        scratch.as_ref().map_or(Ok(()), DiskPath::remove_file)?;
+        return Ok(rebuilt);
     };
     let directory = target.directory(database);
     directory.create_dir_all()?;
-    let file = Prepared::path_in(&directory);
-    let found = remains.state(database, Some(catalogue), goal, Some(&file))?;
+    let (found, integrity) = rebuild(Some(&Prepared::path_in(&directory)))?;
     if found.proved.position.seq == Seq::ZERO {
         directory.remove_dir_all()?;
     } else {
@@ -381,7 +410,7 @@ fn find<'s>(
         let history = target.replayed.join(database.to_string());
         archive_raft_log(&found.evidence, found.proved.position, &history)?;
     }
-    Ok(found)
+    Ok((found, integrity))
 }
 
 fn no_catalogue_error(
@@ -415,7 +444,7 @@ fn databases(remains: &SourceSet<'_>) -> anyhow::Result<BTreeSet<LocalId>> {
     Ok(all)
 }
 
-fn short_list(all: &[impl ToString]) -> String {
+pub(crate) fn short_list(all: &[impl ToString]) -> String {
     let named: Vec<_> = all
         .iter()
         .take(NAMES_MAX)

@@ -17,6 +17,9 @@ pub struct Options {
     /// Make a cell that can run beside the living cluster: it is a cluster of its own, has no backup, and can never rejoin
     #[arg(long, requires = "data")]
     pub(crate) rehearsal: bool,
+    /// Save the time of SQLite's integrity check, and only compare checksums
+    #[arg(long)]
+    pub(crate) checksums_only: bool,
     /// Use only the sources of this cluster, if they are of several
     #[arg(long, value_name = "ID")]
     pub(crate) cluster_id: Option<ClusterId>,

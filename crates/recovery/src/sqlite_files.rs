@@ -6,13 +6,14 @@
 
 use anyhow::{Context as _, ensure};
 use tidemark_catalogue::Catalogue;
+use tidemark_engine::check_file;
 use tidemark_host::{DiskPath, timestamp};
 use tidemark_protocol::{Bookmark, DatabaseId, LocalId, Moment, Seq};
 
 use crate::losses::DOUBTFUL_TIME;
 use crate::moves::Moves;
 use crate::options::Keys;
-use crate::{Goal, Recovery, SearchResult, SourceSet};
+use crate::{Goal, IntegrityReport, Recovery, SearchResult, SourceSet};
 
 /// Writes each of `databases` as a SQLite file into the folder `data`. A bookmark in `at` overrides `recovery.goal`.
 pub fn write_files(
@@ -49,6 +50,7 @@ fn write_each(
     let (names, catalogue) = remains.catalogue(goal)?;
     let catalogue = catalogue.as_ref();
     let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
+    let mut checked = IntegrityReport::default();
     for name in databases {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
@@ -115,6 +117,13 @@ fn write_each(
         for loss in losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
         }
+        if !options.checksums_only {
+            let integrity = check_file(&path).with_context(|| format!("read '{}'", path.display()));
+            checked.add(name, &integrity?, out)?;
+        }
+    }
+    if let Some(summary) = checked.summary() {
+        out.note(format_args!("warning: {summary}"));
     }
     let is_exact = matches!(at, Some(Moment::Bookmark(_) | Moment::Short(_)));
     if let Some(limit) = remains.detection_caveat(goal).filter(|_| !is_exact) {

@@ -4,11 +4,12 @@
 //! 2. For a voter, it reads the Raft log, the files `applied` and `chain`, and each request table (which deduplicates retries). For a
 //!    replica, it reads `term`.
 //! 3. For every database, it reads the journal, the frames of the WAL and all pages. The checksum must match a position in the
-//!    journal, and on a voter that position must not be before the one in `chain`. SQLite then checks its own structures.
+//!    journal, and on a voter that position must not be before the one in `chain`. SQLite then runs its integrity check.
 //!
 //! A finding names the file, the offset, what was found and what was expected. Writes that a crash left unfinished are reported, but
-//! do not count as damage. The only files written are temporary copies: of the catalogue, and of a WAL that is not empty, for
-//! SQLite's check.
+//! do not count as damage. The only file written is a temporary copy of the catalogue.
+//!
+//! What the integrity check finds is on every copy, so it is reported apart from the findings, and is never repaired.
 //!
 //! A repair discards nothing. A replica's damaged copy is set aside, since the primary has all of it. A voter's damaged copy is
 //! marked, so that the node downloads a new copy before serving the database. The repair first checks that another voter has an
@@ -31,7 +32,7 @@ use tidemark_protocol::{DatabaseId, LocalId, NodeId, Position, Seq};
 use tidemark_server::{Identity, StoppedDirectory, read_key_file, unlock_folder};
 use tokio::time::timeout;
 
-use crate::Output;
+use crate::{IntegrityReport, Output};
 
 /// Name of the catalogue.
 pub const CATALOGUE: &str = "catalogue";
@@ -70,6 +71,8 @@ pub struct NodeInspection {
     pub databases: BTreeMap<LocalId, Inspection>,
     /// A line of explanation for each database folder that is not named by a UUID that clients see.
     pub local_ids: Vec<String>,
+    /// The names of the databases, as far as the catalogue can be read.
+    names: BTreeMap<LocalId, String>,
 }
 
 /// Returns the directory's path on a disk that decrypts it if needed. A missing or wrong key fails as [`Unread`], not as damage.
@@ -79,7 +82,7 @@ pub fn unlock(directory: &DiskPath, key_file: Option<&Path>) -> anyhow::Result<D
     unlocked.with_context(|| Unread(format!("'{directory}' was not looked at")))
 }
 
-/// Inspects, reports, and repairs if asked to. Fails if damage remains.
+/// Inspects, reports, and repairs if asked to. Fails if damage remains, or if a database is corrupt or may be.
 pub async fn run(
     options: Options<'_>,
     connect: Connect<'_>,
@@ -93,6 +96,33 @@ pub async fn run(
     let seen = tokio::task::spawn_blocking(move || inspect(&directory, identity, depth));
     let seen = seen.await.context("looking at the files")??;
     report(&seen)?;
+    let mut checked = IntegrityReport::default();
+    for (id, database) in &seen.databases {
+        if let Some(integrity) = &database.integrity {
+            checked.add(&seen.name(*id), integrity, options.output)?;
+        }
+    }
+    let files = judge_files(&options, &seen, connect).await;
+    let Some(summary) = checked.summary() else {
+        return files;
+    };
+    match files {
+        Err(error) => {
+            options.output.note(summary);
+            Err(error)
+        }
+        Ok(()) if checked.has_corrupt() => bail!(summary),
+        Ok(()) => Err(Unread(summary).into()),
+    }
+}
+
+/// Repairs the files if asked to. Fails if damage remains, or if a file could not be read.
+async fn judge_files(
+    options: &Options<'_>,
+    seen: &NodeInspection,
+    connect: Connect<'_>,
+) -> anyhow::Result<()> {
+    let shown = options.directory.display();
     let all = || seen.all();
     let damaged = all()
         .filter(|finding| finding.severity == Severity::Damage)
@@ -104,7 +134,7 @@ pub async fn run(
         return Ok(());
     }
     if options.repair {
-        repair(&options, &seen, connect).await?;
+        repair(options, seen, connect).await?;
     } else if damaged > 0 {
         bail!("'{shown}' is damaged: {damaged} findings");
     }
@@ -119,6 +149,14 @@ impl NodeInspection {
         let of_voter = self.voter.iter().flat_map(|voter| &voter.findings);
         let of_databases = self.databases.values().flat_map(|seen| &seen.findings);
         of_voter.chain(&self.findings).chain(of_databases)
+    }
+
+    fn name(&self, id: LocalId) -> String {
+        match self.names.get(&id) {
+            Some(name) => name.clone(),
+            None if id == LocalId::CATALOGUE => CATALOGUE.to_owned(),
+            None => id.to_string(),
+        }
     }
 
     /// The databases with real damage, not just writes that a crash left unfinished.
@@ -166,9 +204,11 @@ fn inspect(
             .all(|it| it.severity == Severity::Unfinished)
     });
     // Ignore errors: the explanations do not affect the result, and a new node has no catalogue yet.
-    let local_ids = sound.and_then(|_| local_ids::explain(&root).ok());
+    let explained = sound.and_then(|_| local_ids::explain(&root).ok());
+    let (names, local_ids) = explained.unwrap_or_default();
     Ok(NodeInspection {
-        local_ids: local_ids.unwrap_or_default(),
+        local_ids,
+        names,
         identity,
         voter,
         findings,

@@ -153,6 +153,10 @@ impl Databases for PastStates {
         PastStates::jurisdiction(self, database).await
     }
 
+    fn listed_name(&self, database: LocalId) -> Option<String> {
+        Some(self.catalogue.get()?.get(database)?.final_name().to_owned())
+    }
+
     fn listed_jurisdiction(&self, database: LocalId) -> Option<String> {
         self.catalogue.get()?.get(database)?.jurisdiction.clone()
     }

@@ -4,14 +4,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use tidemark_engine::VERIFY_TIMEOUT;
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{DatabaseReplicas, OperationResult, Verification};
+use tidemark_protocol::node::{DatabaseReplicas, Integrity, OperationResult, Verification};
 use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
 
 use super::Primary;
 use super::replicas::ReplicasRequest;
 use crate::failures::within;
 use crate::leader::pull_timed_out;
+use crate::pipeline::DatabaseHandle;
 
 type Work<'w> = Pin<Box<dyn Future<Output = Result<OperationResult, Failure>> + Send + 'w>>;
 
@@ -45,6 +47,7 @@ impl Primary {
                 self.moves.act_once(id, action, request, deadline).await
             }),
             Operation::Verify(id) => boxed(self.verify_copy(id)),
+            Operation::CheckIntegrity(id) => boxed(self.check_integrity(id, deadline)),
             Operation::Replicas(id) => boxed(self.replicas_of(id)),
             Operation::SuggestIndexes(id, sql) => boxed(async move {
                 within(deadline, leader().await?.suggest_indexes(id, sql, deadline)).await?
@@ -124,8 +127,8 @@ impl Primary {
         }
     }
 
-    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
-        // Databases that are hidden from clients can be verified too.
+    /// Returns this voter's copy of a database, even of one that is hidden from clients.
+    async fn copy_to_check(&self, database: DatabaseId) -> Result<Arc<DatabaseHandle>, Failure> {
         let local = self.catalogue.local(database);
         let is_listed = self
             .catalogue
@@ -134,7 +137,25 @@ impl Primary {
         if database != DatabaseId::CATALOGUE && !is_listed {
             return Err(Failure::no_database(database));
         }
-        let handle = self.databases.handle(local).await?;
+        self.databases.handle(local).await
+    }
+
+    async fn check_integrity(
+        &self,
+        database: DatabaseId,
+        deadline: Deadline,
+    ) -> Result<Integrity, Failure> {
+        let handle = self.copy_to_check(database).await?;
+        let until = Deadline::after(VERIFY_TIMEOUT.min(deadline.remaining())).expires;
+        let threads = &*self.context.environment.threads;
+        Ok(handle
+            .database()
+            .check_integrity(threads, until.into_std())
+            .await)
+    }
+
+    async fn verify_copy(&self, database: DatabaseId) -> Result<Verification, Failure> {
+        let handle = self.copy_to_check(database).await?;
         let source = Arc::clone(handle.database());
         let verified = self
             .context

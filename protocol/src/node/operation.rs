@@ -35,6 +35,8 @@ pub enum Operation {
     Move(DatabaseId, MoveAction),
     /// Recomputes the checksum of any node's copy from its pages. Returns the `Verification`.
     Verify(DatabaseId),
+    /// Runs SQLite's integrity check on any node's copy. Returns its `Integrity`.
+    CheckIntegrity(DatabaseId),
     /// Reports how far each replica has applied a database, as `DatabaseReplicas`.
     Replicas(DatabaseId),
     /// Finds indexes that improve the plan of this query, and changes nothing. Returns the `IndexAdvice`.
@@ -153,7 +155,7 @@ impl Operation {
             Self::Move(id, MoveAction::Start(_)) => (Administer, Database(*id), Nothing, Some("move")),
             Self::Move(id, MoveAction::Cancel) => (Administer, Database(*id), Nothing, Some("cancel-move")),
             Self::Move(id, MoveAction::Status) => (Administer, Database(*id), Nothing, None),
-            Self::Verify(id) => (Administer, Database(*id), Nothing, None),
+            Self::Verify(id) | Self::CheckIntegrity(id) => (Administer, Database(*id), Nothing, None),
             Self::Replicas(id) => (Read, Database(*id), Nothing, None),
             Self::SuggestIndexes(id, _) => (Read, Database(*id), Nothing, None),
             // Any further permissions that the file needs are checked as SQLite runs it.

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryList, Verification};
+use super::{
+    Answer, DatabaseInfo, DatabaseReplicas, Exported, HistoryList, Integrity, Verification,
+};
 use crate::bookmark::Bookmark;
 use crate::cluster::KnownReplica;
 use crate::difference::{Comparison, RestoreChanges};
@@ -35,6 +37,8 @@ pub enum OperationResult {
     History(HistoryList),
     /// Advice on indexes.
     IndexAdvice(IndexAdvice),
+    /// The result of an integrity check.
+    Integrity(Integrity),
     /// The replicas that have ever connected.
     KnownReplicas(Vec<KnownReplica>),
     /// Databases that match a pattern.

@@ -125,3 +125,21 @@ pub struct Verification {
     /// Whether `computed` equals the checksum in `position`.
     pub intact: bool,
 }
+
+/// The result of SQLite's integrity check on one state of a database. It holds for every copy that has the state's checksum.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "outcome", rename_all = "lowercase")]
+pub enum Integrity {
+    /// The check ran to its end, and found no problem.
+    Sound,
+    /// The database is corrupt.
+    Corrupt {
+        /// The first problems, in SQLite's words.
+        problems: Vec<String>,
+    },
+    /// The check did not finish, so it is unknown whether the database is corrupt.
+    Incomplete {
+        /// What ended the check.
+        reason: String,
+    },
+}

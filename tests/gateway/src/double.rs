@@ -429,6 +429,7 @@ impl Admin for Double {
                 tidemark_protocol::node::Deleted { lacks_last_state }.into()
             }
             Operation::Edit(database, edit) => self.edit(database, edit, call.request)?.into(),
+            Operation::CheckIntegrity(_) => tidemark_protocol::node::Integrity::Sound.into(),
             Operation::Verify(_) => {
                 let position = bookmark().claimed();
                 OperationResult::Verification(Verification {

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use tidemark_client::Role;
+use tidemark_client::{Integrity, Role};
 use tidemark_convert::counted;
 use tidemark_engine::Severity;
 use tidemark_recovery::verify::NodeInspection;
@@ -27,11 +27,13 @@ pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
                 .map_or_else(String::new, |position| position.to_string()),
             database.pages.to_string(),
             database.covered.to_string(),
-            match worst {
-                None => "yes",
-                Some(Severity::Unfinished) => "yes, but for what a kill leaves",
-                Some(Severity::Unread) => "cannot be read",
-                Some(Severity::Damage) => "NO",
+            match (worst, &database.integrity) {
+                (Some(Severity::Damage), _) => "NO",
+                (_, Some(Integrity::Corrupt { .. })) => "NO: corrupt on every copy",
+                (Some(Severity::Unread), _) => "cannot be read",
+                (_, Some(Integrity::Incomplete { .. })) => "not checked to the end",
+                (Some(Severity::Unfinished), _) => "yes, but for what a kill leaves",
+                (None, _) => "yes",
             }
             .to_owned(),
         ]);
@@ -62,6 +64,10 @@ pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
     }
     // Do not count unfinished writes: the node repairs them at its next start.
     let findings = seen.all().filter(|it| it.severity > Severity::Unfinished);
+    let unsound = seen
+        .databases
+        .values()
+        .filter(|it| matches!(it.integrity, Some(Integrity::Corrupt { .. })));
     writeln!(
         out,
         "{} of node {}: {}, {}",
@@ -71,7 +77,7 @@ pub(super) fn print(seen: &NodeInspection) -> anyhow::Result<()> {
         },
         seen.identity.node,
         counted(seen.databases.len() as u64, "database"),
-        counted(findings.count() as u64, "finding")
+        counted((findings.count() + unsound.count()) as u64, "finding")
     )?;
     Ok(())
 }

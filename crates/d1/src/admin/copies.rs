@@ -11,7 +11,7 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{NamePath, check_database, variables};
 use tidemark_gateway::metrics::Route;
 use tidemark_host::Deadline;
-use tidemark_protocol::node::{DatabaseReplicas, Verification};
+use tidemark_protocol::node::{DatabaseReplicas, Integrity, Verification};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Right};
 use tidemark_router::Access;
 use tidemark_router::forwarder::Effect;
@@ -25,15 +25,32 @@ const CATALOGUE: &str = "catalogue";
 const NEW_COPY_TIMEOUT: Duration = Duration::from_secs(2);
 const NEW_COPY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Verifies this node's copy of a database. A node without a copy forwards the request to the leader.
+/// What a node examines in its copy of a database.
+#[derive(Clone, Copy)]
+enum Check {
+    Checksum,
+    Integrity,
+}
+
+/// Recomputes the checksum of this node's copy of a database.
 pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
+    serve(Check::Checksum, gateway, path, request).await
+}
+
+/// Runs SQLite's integrity check on this node's copy of a database.
+pub(crate) async fn check_integrity(gateway: Shared, path: NamePath, request: Request) -> Response {
+    serve(Check::Integrity, gateway, path, request).await
+}
+
+/// Checks this node's copy of a database. A node without a copy forwards the request to the leader.
+async fn serve(check: Check, gateway: Shared, path: NamePath, request: Request) -> Response {
     let (head, _) = request.into_parts();
     let caller = &gateway.caller(Route::Verify, &head);
     let work = async {
         let name = variables(path)?;
         let options = RequestOptions::read(&head.headers)?;
         if name == CATALOGUE {
-            return verify_copy(caller, DatabaseId::CATALOGUE, &options).await;
+            return verify_copy(check, caller, DatabaseId::CATALOGUE, &options).await;
         }
         check_database(&name)?;
         // `tidemark verify` may also pass the name of a data folder: a database's local id, or the registry's id.
@@ -41,20 +58,21 @@ pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) ->
             && let Ok(id) = name.parse()
             && caller.rights(id).has(Right::Administer)
         {
-            match verify_copy(caller, id, &options).await {
+            match verify_copy(check, caller, id, &options).await {
                 Err(failure) if failure.kind == FailureKind::NoDatabase => {}
                 Err(_) if gateway.health.is_replica() && gateway.names.name(id).is_some() => {}
                 answer => return answer,
             }
         }
         let route = gateway.route(caller, Some(&name));
-        let verify = |options| verify_here(&gateway, caller, &name, options);
+        let verify = |options| verify_here(check, &gateway, caller, &name, options);
         route.at_copy(&head, &Bytes::new(), &options, verify).await
     };
     gateway.answer(caller, &head, work).await
 }
 
 async fn verify_here(
+    check: Check,
     gateway: &D1Gateway,
     caller: &Caller<'_>,
     name: &str,
@@ -63,7 +81,7 @@ async fn verify_here(
     let may_move = gateway.health.is_replica() && gateway.directory.has_cells();
     let wait = Deadline::after(NEW_COPY_TIMEOUT.min(options.remaining()? / 2));
     loop {
-        match verify_copy(caller, caller.require_id(name, &options)?, &options).await {
+        match verify_copy(check, caller, caller.require_id(name, &options)?, &options).await {
             Ok(answer) => return Ok(answer),
             // A replica has dropped the copy meanwhile.
             Err(_) if gateway.names.resolve(name).is_none() => {
@@ -80,15 +98,21 @@ async fn verify_here(
 }
 
 async fn verify_copy(
+    check: Check,
     caller: &Caller<'_>,
     database: DatabaseId,
     options: &RequestOptions,
 ) -> Result<Response, Failure> {
-    let verification = caller.ask::<Verification>(Operation::Verify(database), options);
-    Ok(envelope::success(
-        &options.within_deadline(verification).await?,
-        None,
-    ))
+    Ok(match check {
+        Check::Checksum => {
+            let found = caller.ask::<Verification>(Operation::Verify(database), options);
+            envelope::success(&options.within_deadline(found).await?, None)
+        }
+        Check::Integrity => {
+            let found = caller.ask::<Integrity>(Operation::CheckIntegrity(database), options);
+            envelope::success(&options.within_deadline(found).await?, None)
+        }
+    })
 }
 
 /// Reports how far each replica has applied a database, as the leader sees it.

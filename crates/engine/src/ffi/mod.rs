@@ -16,7 +16,6 @@ mod clock;
 mod connection;
 mod double_quotes;
 mod function_call;
-mod integrity_check;
 mod math;
 mod mmap;
 mod paged_view;
@@ -40,7 +39,6 @@ pub(crate) use connection::{
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
 pub(crate) use function_call::Failure;
-pub(crate) use integrity_check::check;
 pub(crate) use mmap::{MappedText, blank_out, map, unmap};
 pub use paged_view::CAN_MAP_ENCRYPTED_FILES;
 pub(crate) use paged_view::PagedView;

@@ -1,7 +1,6 @@
 //! The VFS through which SQLite reaches its temporary files on the node's [`Disk`](tidemark_host::Disk).
 //!
-//! A database's pages come from the virtual WAL, so its file is only a placeholder with a header. Only the integrity check of a stopped
-//! node reads a real database file, which it opens read-only.
+//! A database's pages come from the virtual WAL, so its file is only a placeholder with a header.
 //!
 //! Each connection has its own VFS, because the VFS is the only context that SQLite passes when it opens a temporary file. Time,
 //! sleep and randomness are those of SQLite's default VFS.
@@ -9,9 +8,8 @@
 mod file;
 
 use std::cell::UnsafeCell;
-use std::ffi::{CStr, CString, OsStr, c_char, c_int};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::Arc;
@@ -137,12 +135,10 @@ unsafe extern "C" fn x_open(
     to_result_code(|| unsafe {
         (*file).pMethods = ptr::null();
         let directory = &*(*vfs).pAppData.cast::<DiskPath>();
-        let name = (!name.is_null()).then(|| OsStr::from_bytes(CStr::from_ptr(name).to_bytes()));
-        let opened = match name {
-            None => temporary_file(directory).map(Some),
-            Some(_) if !has(c::SQLITE_OPEN_MAIN_DB) => return Err(c::SQLITE_CANTOPEN),
-            Some(_) if has(c::SQLITE_OPEN_READWRITE) => Ok(None),
-            Some(name) => directory.with_path(name).open().map(Some),
+        let opened = match (name.is_null(), has(c::SQLITE_OPEN_MAIN_DB)) {
+            (true, _) => temporary_file(directory).map(Some),
+            (false, true) => Ok(None),
+            (false, false) => return Err(c::SQLITE_CANTOPEN),
         };
         let opened = opened.map_err(|error| match Errno::from_io_error(&error) {
             // SQLite's text for CANTOPEN does not say that the disk is the cause.
@@ -197,10 +193,10 @@ mod tests {
     use std::path::{Path, PathBuf};
     use std::sync::Mutex;
 
-    use tidemark_host::{Disk, Mode, OpenFile, SystemDisk, TempDir};
+    use tidemark_host::{Disk, OpenFile, SystemDisk, TempDir};
 
     use super::*;
-    use crate::ffi::{Step, check};
+    use crate::ffi::Step;
     use crate::read::readers::Reader;
     use crate::{Database, Options};
 
@@ -218,33 +214,14 @@ mod tests {
     struct Failing(Errno);
 
     impl Disk for Failing {
-        fn open(&self, _path: &Path, _mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+        fn temporary_file(&self, _directory: &Path) -> io::Result<Arc<dyn OpenFile>> {
             Err(self.0.into())
         }
     }
 
-    #[test]
-    fn a_file_that_cannot_be_opened_tells_of_a_full_or_broken_disk() {
-        let home = TempDir::new().expect("made");
-        for (errno, code) in [
-            (Errno::NOSPC, Code::FULL),
-            (Errno::IO, Code::IOERR),
-            (Errno::NOENT, Code::CANTOPEN),
-        ] {
-            let directory = DiskPath::new(Arc::new(Failing(errno)), home.path().to_path_buf());
-            let opened = check(&crate::files::main_path(&directory), false);
-            assert_eq!(opened.err(), Some(Code(code)));
-        }
-    }
-
-    /// In a container `/tmp` may be in memory, so a sort that spilled there would bypass the memory limit.
-    #[test]
-    fn a_large_sort_spills_onto_the_disk_beside_the_directory_of_its_database() {
-        let (home, disk) = (
-            TempDir::new().expect("made"),
-            Arc::new(RecordingDisk::default()),
-        );
-        let directory = DiskPath::new(disk.clone(), home.path().join("database").to_path_buf());
+    /// Begins a sort that needs a temporary file, in a new database below `home`.
+    fn sort_on(disk: Arc<dyn Disk>, home: &TempDir) -> Result<Step, Code> {
+        let directory = DiskPath::new(disk, home.path().join("database").to_path_buf());
         let opened = Database::open(
             &directory,
             tidemark_protocol::LocalId::CATALOGUE,
@@ -256,7 +233,29 @@ mod tests {
             c"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40000)
                      SELECT randomblob(500) AS b FROM n ORDER BY b";
         let mut sort = connection.prepare_internal(sort).expect("valid");
-        assert_eq!(connection.internally(|| sort.step()), Ok(Step::Row));
+        connection.internally(|| sort.step())
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_tells_of_a_full_or_broken_disk() {
+        for (errno, code) in [
+            (Errno::NOSPC, Code::FULL),
+            (Errno::IO, Code::IOERR),
+            (Errno::NOENT, Code::CANTOPEN),
+        ] {
+            let home = TempDir::new().expect("made");
+            assert_eq!(sort_on(Arc::new(Failing(errno)), &home), Err(Code(code)));
+        }
+    }
+
+    /// In a container `/tmp` may be in memory, so a sort that spilled there would bypass the memory limit.
+    #[test]
+    fn a_large_sort_spills_onto_the_disk_beside_the_directory_of_its_database() {
+        let (home, disk) = (
+            TempDir::new().expect("made"),
+            Arc::new(RecordingDisk::default()),
+        );
+        assert_eq!(sort_on(disk.clone(), &home), Ok(Step::Row));
         let named = std::env::var_os("SQLITE_TMPDIR").map(PathBuf::from);
         let expected = named.unwrap_or_else(|| home.path().to_path_buf());
         assert_eq!(disk.0.lock().expect("no panic").first(), Some(&expected));

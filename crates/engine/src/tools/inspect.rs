@@ -7,16 +7,19 @@
 //! reported as damage, although a power loss can also cause it: the files look the same in both cases.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use tidemark_host::{DiskFile, DiskPath, if_exists};
+use tidemark_protocol::node::Integrity;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
-use crate::ffi;
+use super::integrity::check_offline;
 use crate::files::finding::{Finding, Severity};
 use crate::files::genesis;
 use crate::files::hash::{LOCK_PAGE, page_hash};
 use crate::files::positions_journal::{self, JournalReport};
-use crate::files::{DAMAGED, MAIN, MAIN_NEW, POSITIONS, WAL, is_marked_damaged};
+use crate::files::{DAMAGED, MAIN, POSITIONS, WAL, is_marked_damaged};
+use crate::read::branch_view::StatePages;
 
 mod stored;
 mod wal;
@@ -24,12 +27,12 @@ mod wal;
 pub use stored::Stored;
 use wal::Frames;
 
-/// How thoroughly SQLite checks its own structures.
+/// How thoroughly the content is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
-    /// `PRAGMA quick_check`.
-    Quick,
-    /// `PRAGMA integrity_check`: indexes are compared with their tables too.
+    /// Only checksums are compared.
+    Checksums,
+    /// SQLite's integrity check runs too.
     Full,
 }
 
@@ -44,10 +47,11 @@ pub struct Inspection {
     pub covered: u32,
     /// The problems found, file by file.
     pub findings: Vec<Finding>,
+    /// The result of SQLite's integrity check. It runs only on content that matches a position, so it holds for all copies.
+    pub integrity: Option<Integrity>,
 }
 
-/// Inspects the database in `directory`, which must be closed. Reads all of it. If its WAL is not empty, the directory needs free
-/// space for a temporary copy.
+/// Inspects the database in `directory`, which must be closed. Reads all of it.
 pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
     let mut report = Inspection {
         position: None,
@@ -55,12 +59,24 @@ pub fn inspect(directory: &DiskPath, id: LocalId, depth: Depth) -> Inspection {
         pages: 0,
         covered: 0,
         findings: Vec::new(),
+        integrity: None,
     };
     let main_path = directory.join(MAIN);
     if let Err(error) = inspect_files(directory, id, depth, &mut report) {
         report.findings.push(Finding::unread(&main_path, &error));
     }
     report
+}
+
+/// Runs SQLite's integrity check on a database file that has no WAL.
+pub fn check_file(path: &DiskPath) -> io::Result<Integrity> {
+    let main = path.open()?;
+    let content = Content {
+        pages: u32::try_from(main.size()? / PAGE_SIZE as u64).map_err(io::Error::other)?,
+        main,
+        frames: Frames::default(),
+    };
+    Ok(check_offline(path, Arc::new(content)))
 }
 
 fn inspect_files(
@@ -153,7 +169,10 @@ fn inspect_files(
         &content.frames,
         (&main_path, &wal_path),
     );
-    check_structure(report, directory, &main_path, &content, depth)
+    if depth == Depth::Full && report.position.is_some() {
+        report.integrity = Some(check_offline(directory, Arc::new(content)));
+    }
+    Ok(())
 }
 
 /// Finds the content's position in the journal, and reports if there is none or transactions are missing.
@@ -225,47 +244,8 @@ fn missing_frames_finding(
     )
 }
 
-/// Runs SQLite's integrity check on the content.
-fn check_structure(
-    report: &mut Inspection,
-    directory: &DiskPath,
-    main_path: &DiskPath,
-    content: &Content,
-    depth: Depth,
-) -> io::Result<()> {
-    let beside = directory.join(MAIN_NEW);
-    let checked = if content.frames.newest.is_empty() {
-        main_path
-    } else {
-        // Merge the WAL into a scratch copy. Nothing relies on a leftover file of this name.
-        if let Err(error) = content.write(&beside) {
-            let _ = beside.remove_file(); // it may be that there is no room
-            let found = format!("no room or no way for a copy that SQLite could look at: {error}");
-            report.findings.push(Finding {
-                found,
-                ..Finding::unread(&beside, &error)
-            });
-            return Ok(());
-        }
-        &beside
-    };
-    let problems = ffi::check(checked, depth == Depth::Full);
-    if !content.frames.newest.is_empty() {
-        beside.remove_file()?;
-    }
-    let problems = match problems {
-        Ok(problems) => problems,
-        Err(code) => vec![format!("SQLite cannot read it: {}", code.name())],
-    };
-    for problem in problems {
-        report
-            .findings
-            .push(Finding::damage(main_path, 0, problem, "ok"));
-    }
-    Ok(())
-}
-
 /// The pages of the state that the files hold.
+#[derive(Debug)]
 struct Content {
     main: DiskFile,
     frames: Frames,
@@ -279,23 +259,7 @@ impl Content {
     ) -> io::Result<()> {
         let mut image = [0; PAGE_SIZE];
         for page in (1..=self.pages).map(PageNo) {
-            match self.frames.newest.get(&page) {
-                Some(offset) => self.frames.page(*offset, &mut image)?,
-                None => {
-                    let offset = u64::from(page.0 - 1) * PAGE_SIZE as u64;
-                    let read = self.main.read_exact_at(&mut image, offset);
-                    match read {
-                        // The lock-byte page is never written, so the file may end before it.
-                        Err(error)
-                            if page == LOCK_PAGE
-                                && error.kind() == io::ErrorKind::UnexpectedEof =>
-                        {
-                            image = [0; PAGE_SIZE];
-                        }
-                        read => read?,
-                    }
-                }
-            }
+            self.page(page, &mut image)?;
             take(page, &image)?;
         }
         Ok(())
@@ -309,13 +273,26 @@ impl Content {
         })?;
         Ok(sum)
     }
+}
 
-    fn write(&self, path: &DiskPath) -> io::Result<()> {
-        use std::io::Write;
+impl StatePages for Content {
+    fn page_count(&self) -> u32 {
+        self.pages
+    }
 
-        let mut file = io::BufWriter::new(path.create()?);
-        self.for_each_page(|_, image| file.write_all(image))?;
-        file.flush()
+    fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
+        if let Some(offset) = self.frames.newest.get(&page) {
+            return self.frames.page(*offset, into);
+        }
+        let offset = u64::from(page.0 - 1) * PAGE_SIZE as u64;
+        match self.main.read_exact_at(into, offset) {
+            // The lock-byte page is never written, so the file may end before it.
+            Err(error) if page == LOCK_PAGE && error.kind() == io::ErrorKind::UnexpectedEof => {
+                into.fill(0);
+                Ok(())
+            }
+            read => read,
+        }
     }
 }
 

@@ -205,7 +205,7 @@ fn a_file_that_is_not_there_and_another_database_s_journal_are_damage() {
     let other = inspect(
         files.path(),
         tidemark_protocol::LocalId::CATALOGUE,
-        Depth::Quick,
+        Depth::Checksums,
     );
     assert!(!damage(&other).is_empty(), "{other:?}");
     std::fs::remove_file(files.path().join("main.db")).unwrap();

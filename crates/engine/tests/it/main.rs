@@ -25,6 +25,7 @@ mod hash_file;
 mod idle_connections;
 mod index_advice;
 mod inspect;
+mod integrity;
 mod interactive;
 mod listeners;
 mod memory;

@@ -50,7 +50,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the OpenAPI description, with a valid body. A path that begins with a dot is relative to [`DATABASES`].
-const TABLE: [(&str, &str, &str, Needs); 91] = [
+const TABLE: [(&str, &str, &str, Needs); 92] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -149,6 +149,12 @@ const TABLE: [(&str, &str, &str, Needs); 91] = [
     (
         "POST",
         "/tidemark/v1/databases/{database}/verify",
+        "",
+        ADMINISTER,
+    ),
+    (
+        "POST",
+        "/tidemark/v1/databases/{database}/integrity_check",
         "",
         ADMINISTER,
     ),

@@ -9,7 +9,7 @@
 //! 3. The files are synced before the Raft log is purged ([`Archive::sync`]). After a crash, unsynced transactions are replayed from
 //!    the Raft log.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full. [`erasure`] removes whole histories at once.
-//! 5. [`restore_test`] regularly rebuilds the states and compares their checksums.
+//! 5. [`restore_test`] regularly rebuilds the states and compares their checksums. [`integrity`] has SQLite check the newest ones.
 //! 6. [`backfill`] gets from other members what this voter missed. A recovered cell begins with the history of the lost one
 //!    ([`inherit`]).
 //!
@@ -30,6 +30,7 @@ mod error;
 mod files;
 mod idle;
 mod inherit;
+mod integrity;
 mod links;
 mod lookup;
 mod past_states;
@@ -69,6 +70,7 @@ pub(crate) use self::erasure::ErasedSet;
 pub use self::error::HistoryError;
 pub(crate) use self::files::remove_if_present;
 pub use self::inherit::{RestoredCell, inherit_history};
+use self::integrity::IntegrityMetrics;
 pub use self::lookup::{Gap, StateAtTime};
 use self::past_states::PastStates;
 pub use self::past_states::{PastPages, PastState, REMOTE_PAGES_MAX, RemoteState};
@@ -134,6 +136,7 @@ pub struct Archive {
     /// This lock is held while a past state is rebuilt.
     rebuilding: Arc<tokio::sync::Mutex<()>>,
     tests: RestoreTestMetrics,
+    integrity: IntegrityMetrics,
     backfill: Arc<BackfillState>,
     backup: BackupStatus,
     /// The states that retention must keep, because branches need them.
@@ -177,6 +180,8 @@ impl Archive {
         backup.register(registry);
         let tests = RestoreTestMetrics::default();
         tests.register(registry);
+        let integrity = IntegrityMetrics::default();
+        integrity.register(registry);
         let is_new = index.is_none() && shared.coverage.lock().is_whole;
         let backfill = BackfillState::open(&root, &shared, is_new, registry);
         let clock = Arc::clone(&environment.clock);
@@ -203,6 +208,7 @@ impl Archive {
             past_states: PastStates::default(),
             rebuilding: Arc::default(),
             tests,
+            integrity,
             backfill,
             backup,
             pins: RetentionPins::default(),
@@ -448,6 +454,7 @@ impl Archive {
                 self.write_regularly(),
                 self.maintain(&*databases),
                 self.test_regularly(&*databases),
+                self.check_integrity_regularly(&*databases),
             )
         };
         Box::pin(async move {

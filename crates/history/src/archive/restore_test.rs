@@ -33,21 +33,21 @@ use crate::Databases;
 /// This file marks a history that failed its restore test, and contains the reason.
 const FAILED_FILE: &str = "unproved";
 /// The delay before the first tests, which keeps their load away from startup.
-const STARTUP_DELAY: Duration = Duration::from_secs(600);
+pub(super) const STARTUP_DELAY: Duration = Duration::from_secs(600);
 /// The time between two tests of a history, in milliseconds.
-const TEST_INTERVAL_MS: u64 = 6 * 3600 * 1000;
+pub(super) const TEST_INTERVAL_MS: u64 = 6 * 3600 * 1000;
 /// The time until the next test after one that failed or was inconclusive, in milliseconds.
 const RETRY_MS: u64 = 3600 * 1000;
 /// How often the task checks for tests that are due.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// The shortest pause between two tests.
-const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// Updating the metrics visits every history. Each multiple of this many histories adds a test between two updates.
 const HISTORIES_PER_UPDATE: usize = 1000;
 /// One job on a thread reads this many frames or blocks.
 const STEPS_PER_JOB: usize = 8;
 /// To limit its load, a test sleeps this many times as long as it has just worked.
-const SLEEP_FACTOR: u32 = 4;
+pub(super) const SLEEP_FACTOR: u32 = 4;
 
 /// The results of the tests.
 #[derive(Debug, Default)]

@@ -1,5 +1,6 @@
 //! Explains a stopped node's database folders that are named by an internal id, not by a UUID that clients see.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidemark_catalogue::{CatalogueReader, CatalogueReading};
@@ -10,9 +11,11 @@ use tidemark_protocol::{CatalogueEntry, LocalId};
 
 const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a line for each moved or hidden database. It reads a temporary copy of the catalogue, because opening a database writes to
-/// its files.
-pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
+/// Returns the name of each database, and a line for each moved or hidden one. It reads a temporary copy of the catalogue, because
+/// opening a database writes to its files.
+pub(super) fn explain(
+    databases: &DiskPath,
+) -> anyhow::Result<(BTreeMap<LocalId, String>, Vec<String>)> {
     let copy = TempDir::with_prefix_in(".tmp", &databases.with_path(std::env::temp_dir()))?;
     for file in databases.join(LocalId::CATALOGUE.to_string()).list()? {
         file.copy(&copy.path().join(file.name()))?;
@@ -31,7 +34,10 @@ pub(super) fn explain(databases: &DiskPath) -> anyhow::Result<Vec<String>> {
     let here = catalogue
         .entries()
         .filter(|it| databases.join(it.id.to_string()).exists());
-    Ok(here.filter_map(describe_entry).collect())
+    let names = catalogue
+        .entries()
+        .map(|it| (it.id, it.final_name().to_owned()));
+    Ok((names.collect(), here.filter_map(describe_entry).collect()))
 }
 
 fn describe_entry(entry: &CatalogueEntry) -> Option<String> {

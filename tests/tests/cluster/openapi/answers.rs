@@ -341,6 +341,8 @@ async fn the_rest(walk: &mut Walk, node: &Node) {
     assert_eq!(revoked.status, 200, "{}", revoked.text);
     let verify = "/tidemark/v1/databases/shop/verify";
     walk.ask(node, Method::POST, verify, &[], "").await;
+    let check = "/tidemark/v1/databases/shop/integrity_check";
+    walk.ask(node, Method::POST, check, &[], "").await;
     walk.ask(
         node,
         Method::POST,

@@ -6,6 +6,7 @@ mod cells;
 mod client;
 mod cluster;
 mod commands;
+mod corrupt;
 mod data;
 mod examiner;
 mod fourth_client;
