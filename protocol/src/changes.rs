@@ -14,7 +14,7 @@ use bytes::Bytes;
 pub use self::cursor::{Cursor, CursorError, Inside};
 pub use self::message::{Change, Column, Event, Message, Row, StreamError};
 pub use self::request::{ChangesRequest, Format, Since, Tables};
-use crate::history_search::ChangedTable;
+use crate::history_search::CountedTables;
 use crate::{Bookmark, DatabaseId, Failure, Position};
 
 /// Opens change streams on this node. The caller must check permissions.
@@ -34,7 +34,7 @@ pub trait ChangeSource: Send + Sync + 'static {
         database: DatabaseId,
         (from, until): (Position, Position),
         table: Option<String>,
-    ) -> Result<HashMap<Position, Vec<ChangedTable>>, Failure> {
+    ) -> Result<HashMap<Position, CountedTables>, Failure> {
         let _ = (database, from, until, table);
         Ok(HashMap::new())
     }

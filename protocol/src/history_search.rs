@@ -1,6 +1,7 @@
 //! Searching a database's history by what its transactions did to each table.
 
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,9 @@ use crate::node::HistoryEntry;
 
 /// The most transactions that one request to a node examines.
 pub const SEARCHED_PER_REQUEST_MAX: usize = 16_000;
+
+/// The tables whose rows a transaction changed, as in [`ChangedTable`]. The transactions of one replay share the names.
+pub type CountedTables = Vec<(Arc<str>, Option<RowCounts>)>;
 
 /// Which transactions to find, going back in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,14 +57,28 @@ impl HistorySearch {
 
     /// Whether a transaction is among those sought. One whose rows are unknown may be, so it matches.
     pub fn matches(&self, transaction: &FoundTransaction) -> bool {
+        let tables = transaction.tables.as_ref();
+        self.matches_counts(
+            &transaction.entry,
+            tables.map(|all| all.iter().map(|it| it.rows)),
+        )
+    }
+
+    /// Like [`Self::matches`], given only the counts of each changed table.
+    #[doc(hidden)]
+    pub fn matches_counts(
+        &self,
+        entry: &HistoryEntry,
+        tables: Option<impl Iterator<Item = Option<RowCounts>>>,
+    ) -> bool {
         let table = self.table.as_deref();
-        let mut edits = transaction.entry.schema.iter();
+        let mut edits = entry.schema.iter();
         let has_edit = edits.any(|it| table.is_none_or(|name| name.eq_ignore_ascii_case(&it.name)));
         if !self.filters_rows() {
             return has_edit || self.kind.is_none();
         }
-        let has_rows = |changed: &ChangedTable| {
-            changed.rows.map_or(table.is_some(), |rows| {
+        let has_rows = |rows: Option<RowCounts>| {
+            rows.map_or(table.is_some(), |rows| {
                 let count = match self.kind {
                     Some(ChangeKind::Insert) => rows.inserted,
                     Some(ChangeKind::Update) => rows.updated,
@@ -71,9 +89,8 @@ impl HistorySearch {
                 count >= self.min_rows.max(1) || (counts_updates && rows.uncounted_updates)
             })
         };
-        let tables = transaction.tables.as_ref();
         (has_edit && self.kind.is_none() && self.min_rows == 0)
-            || tables.is_none_or(|tables| tables.iter().any(has_rows))
+            || tables.is_none_or(|mut tables| tables.any(has_rows))
     }
 }
 

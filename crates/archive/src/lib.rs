@@ -56,7 +56,7 @@ pub use rebuilt_state::State;
 pub use restore_test::{RestoreTest, Target};
 pub use salvage::{Salvage, SalvagedBlock, TornEnd};
 pub use segment::{Appender, Start};
-pub use timeline::Commit;
+pub use timeline::{Commit, WalkError};
 
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 

@@ -3,6 +3,7 @@
 //! The result is only used to show users which transactions changed the schema. Restores do not depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use tidemark_protocol::node::{SchemaEdit, SchemaEditKind};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
@@ -23,8 +24,8 @@ const OVERFLOW_BYTES: usize = PAGE_SIZE - 4;
 /// The schema of a state, as far as it can be read from the given pages.
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
-    /// The SQL of each object, by type and name.
-    objects: BTreeMap<(String, String), String>,
+    /// The hash of each object's SQL, by type and name.
+    objects: BTreeMap<(String, String), u64>,
     /// The schema pages that were not given. They may point to further pages.
     pub(crate) missing: BTreeSet<PageNo>,
     seen: BTreeSet<PageNo>,
@@ -107,7 +108,7 @@ impl Schema {
         let [kind, name, _table, _root, sql] =
             [column()?, column()?, column()?, column()?, column()?];
         if !name.starts_with("sqlite_") {
-            self.objects.insert((kind, name), sql);
+            self.objects.insert((kind, name), hash(&sql));
         }
         Some(())
     }
@@ -129,6 +130,10 @@ impl Schema {
         edits.sort_by_key(|edit| (edit.kind != "table", edit.change));
         edits
     }
+}
+
+fn hash(sql: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(sql)
 }
 
 fn page_number(bytes: &[u8]) -> Option<PageNo> {
@@ -161,7 +166,7 @@ mod tests {
         leaf[..content.len()].copy_from_slice(content);
         let whole = PageMap::from([(ROOT, root), (PageNo(2), leaf)]);
         let read = Schema::read(&whole).expect("a schema");
-        assert_eq!(read.objects[&("table".into(), "t".into())], "SQL");
+        assert_eq!(read.objects[&("table".into(), "t".into())], hash("SQL"));
 
         let mut random = fastrand::Rng::with_seed(1);
         let refused = (0..5000).filter(|_| {

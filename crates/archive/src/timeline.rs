@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use tidemark_host::budget::WorkingMemory;
 use tidemark_protocol::node::SchemaEdit;
-use tidemark_protocol::{PageNo, Position};
+use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, Position};
 
 use crate::error::{ArchiveError, damaged};
 use crate::schema::{ROOT, Schema, fingerprint};
 use crate::segment::{LocatedBlock, Segment};
 use crate::{History, PageFormat, PageMap, Point};
+
+/// The memory for each page of the schema: the page itself, and the names on it in two states and in the changes between them.
+const SCHEMA_PAGE_BYTES: usize = 3 * PAGE_SIZE;
 
 /// A recorded transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,20 +22,32 @@ pub struct Commit {
     pub base: Position,
     /// The state after the transaction.
     pub point: Point,
-    /// The pages that the transaction wrote.
-    pub pages: Vec<PageNo>,
+    /// The number of pages that the transaction wrote.
+    pub pages: u32,
     /// The transaction's schema changes.
     pub schema: Vec<SchemaEdit>,
 }
 
+/// The reason why a walk through the history failed.
+#[derive(Debug, thiserror::Error)]
+pub enum WalkError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The node's budget has no room for the schema, or for what the caller keeps.
+    #[error(transparent)]
+    Memory(#[from] Failure),
+}
+
 impl History {
-    /// Visits the transactions up to `until` that a restore can undo, newest first, until `visit` breaks off.
+    /// Visits the transactions up to `until` that a restore can undo, newest first, until `visit` breaks off. It reserves `memory`
+    /// for the schemas that it reads.
     pub fn walk_back(
         &self,
         until: Option<Position>,
         format: PageFormat,
-        mut visit: impl FnMut(Commit) -> ControlFlow<()>,
-    ) -> Result<(), ArchiveError> {
+        memory: &mut WorkingMemory,
+        mut visit: impl FnMut(Commit) -> Result<ControlFlow<()>, Failure>,
+    ) -> Result<(), WalkError> {
         for range in Vec::from_iter(self.ranges()).into_iter().rev() {
             let run = &self.segments[range];
             let Some(first) = self.stretch(run).restorable else {
@@ -42,17 +58,23 @@ impl History {
                 history: self,
                 format,
                 known: PageMap::new(),
+                memory,
             };
             let blocks = run
                 .iter()
                 .flat_map(|segment| segment.blocks.iter().map(move |block| (segment, block)));
             for (segment, block) in blocks.rev().filter(|(_, it)| is_early(&it.header.base)) {
-                for (mut commit, root) in read_commits(segment, block)?.into_iter().rev() {
-                    if !is_early(&commit.base) || !commit.base.reached(&first) {
+                for writes in read_writes(segment, block)?.into_iter().rev() {
+                    if !is_early(&writes.base) || !writes.base.reached(&first) {
                         continue;
                     }
-                    commit.schema = walk.step_back(&commit, root)?;
-                    if visit(commit).is_break() {
+                    let commit = Commit {
+                        base: writes.base,
+                        point: writes.point,
+                        pages: writes.pages.len().try_into().unwrap_or(u32::MAX),
+                        schema: walk.step_back(&writes)?,
+                    };
+                    if visit(commit)?.is_break() {
                         return Ok(());
                     }
                 }
@@ -60,6 +82,14 @@ impl History {
         }
         Ok(())
     }
+}
+
+/// What a transaction wrote.
+struct Writes {
+    base: Position,
+    point: Point,
+    pages: Vec<PageNo>,
+    root: Option<RootWrite>,
 }
 
 /// The schema's fingerprints before and after a transaction that wrote the schema's root page.
@@ -70,28 +100,25 @@ struct RootWrite {
     after: u64,
 }
 
-/// Reads the transactions of a block, oldest first, without their schemas.
-fn read_commits(
-    segment: &Segment,
-    located: &LocatedBlock,
-) -> Result<Vec<(Commit, Option<RootWrite>)>, ArchiveError> {
+/// Reads the transactions of a block, oldest first.
+fn read_writes(segment: &Segment, located: &LocatedBlock) -> Result<Vec<Writes>, ArchiveError> {
     let mut block = segment.read(located)?;
     let mut base = located.header.base;
-    let commits = block.points().iter().map(|point| Commit {
+    let commits = block.points().iter().map(|point| Writes {
         base: std::mem::replace(&mut base, point.position),
         point: *point,
         pages: Vec::new(),
-        schema: Vec::new(),
+        root: None,
     });
-    let mut commits: Vec<_> = commits.map(|commit| (commit, None)).collect();
+    let mut commits: Vec<_> = commits.collect();
     for (page, by) in block.pages() {
-        commits[by].0.pages.push(page);
+        commits[by].pages.push(page);
     }
     let mut before = None;
     let unreadable = |error| damaged(&segment.path, error);
     while let Some((ROOT, by, page)) = block.next_page().map_err(unreadable)? {
         let after = fingerprint(page);
-        commits[by].1 = Some(RootWrite { before, after });
+        commits[by].root = Some(RootWrite { before, after });
         before = Some(after);
     }
     Ok(commits)
@@ -102,16 +129,13 @@ struct Walk<'h> {
     format: PageFormat,
     /// A cache of pages, as of the state that the walk has reached.
     known: PageMap,
+    memory: &'h mut WorkingMemory,
 }
 
 impl Walk<'_> {
     /// Goes to the state before a transaction, and returns what the transaction did to the schema.
-    fn step_back(
-        &mut self,
-        commit: &Commit,
-        root: Option<RootWrite>,
-    ) -> Result<Vec<SchemaEdit>, ArchiveError> {
-        let is_changed = match root {
+    fn step_back(&mut self, commit: &Writes) -> Result<Vec<SchemaEdit>, WalkError> {
+        let is_changed = match commit.root {
             None => false,
             Some(RootWrite {
                 before: Some(before),
@@ -131,12 +155,14 @@ impl Walk<'_> {
         }
     }
 
-    fn schema(&mut self, at: Position) -> Result<Schema, ArchiveError> {
+    fn schema(&mut self, at: Position) -> Result<Schema, WalkError> {
         loop {
             let schema = Schema::read(&self.known).ok_or_else(|| self.schema_error(at))?;
             if schema.missing.is_empty() {
                 return Ok(schema);
             }
+            let pages = self.known.len() + schema.missing.len();
+            self.memory.resize(pages * SCHEMA_PAGE_BYTES)?;
             self.known.extend(self.pages(at, schema.missing)?);
         }
     }

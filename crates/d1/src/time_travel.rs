@@ -2,6 +2,7 @@
 //! this, and other nodes forward.
 
 pub(crate) mod compare;
+mod memory;
 pub(crate) mod search;
 
 use axum::extract::{Query, Request};
@@ -17,9 +18,10 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{self, DatabasePath};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
+use tidemark_host::budget::Work;
 use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
 use tidemark_protocol::difference::RestoreChanges;
-use tidemark_protocol::node::{HistoryList, HistoryQuery, Moment, Preview, Restored};
+use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Operation, ReadContract, Right,
@@ -132,9 +134,12 @@ pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Reques
         };
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
-            let history = Operation::History(call.require_id(&options)?, query);
-            let listed: HistoryList = caller.ask(history, &options).await?;
-            Ok(envelope::success(&listed.entries, None))
+            let database = call.require_id(&options)?;
+            let history = Operation::History(database, query);
+            let HistoryList { entries, .. } = caller.ask(history, &options).await?;
+            let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
+            memory.grow(entries.iter().map(HistoryEntry::memory_bytes).sum())?;
+            memory::success(entries, memory)
         })
         .await
     };
@@ -220,14 +225,16 @@ pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Reques
         let to = restore_target(query_params(&head.uri)?)?;
         let call = &call;
         call.at_leader(Effect::Reads, |options| async move {
-            let preview = Operation::Preview(call.require_id(&options)?, to);
+            let database = call.require_id(&options)?;
+            let preview = Operation::Preview(database, to);
             let preview: Preview = caller.ask(preview, &options).await?;
             let previewed = PreviewResult {
                 bookmark: preview.past.to_string(),
                 present_bookmark: preview.present.to_string(),
                 changes: preview.changes,
             };
-            Ok(envelope::success(&previewed, None))
+            let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
+            memory::success(previewed, memory)
         })
         .await
     };

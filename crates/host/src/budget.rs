@@ -22,6 +22,7 @@ mod open_databases;
 mod pool;
 mod shares;
 mod waiting_pool;
+mod working_memory;
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use self::open_databases::Scans;
 pub use self::open_databases::{Excess, Scan};
 pub use self::pool::{Pool, Reservation};
 pub use self::waiting_pool::{Permit, WaitingPool};
+pub use self::working_memory::{Work, WorkingMemory};
 use crate::{Meter, Space};
 
 const MIB: usize = 1 << 20;

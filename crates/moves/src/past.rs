@@ -21,6 +21,7 @@ use futures_util::future::BoxFuture;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, HistoryError, PastState, Peer, RemoteState};
+use tidemark_host::budget::WorkingMemory;
 use tidemark_host::{Deadline, timestamp};
 use tidemark_protocol::clock::TOLERANCE_MS;
 use tidemark_protocol::node::{DeletedDatabase, HistoryEntry, HistoryQuery, Moment};
@@ -290,6 +291,7 @@ impl<'h> Search<'h> {
         until: FoundState,
         mut query: HistoryQuery,
         horizon_ms: u64,
+        mut memory: WorkingMemory,
     ) -> BoxFuture<'a, Result<Vec<HistoryEntry>, Failure>> {
         Box::pin(async move {
             let (mut stay, mut until) = (until.stay, Some(until.position));
@@ -311,6 +313,7 @@ impl<'h> Search<'h> {
                     self.ask(&stay, question).await?
                 };
                 for transaction in &mut listed {
+                    memory.grow(transaction.memory_bytes())?;
                     transaction.before_undelete = stay.uuid != entry.uuid;
                 }
                 query.limit = query.limit.saturating_sub(listed.len());

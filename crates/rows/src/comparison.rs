@@ -7,7 +7,7 @@
 //! not, all leaves of `now` are scanned to find that leaf.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidemark_protocol::difference::{ObjectDifference, RowCounts};
 use tidemark_protocol::dump::quoted;
@@ -16,6 +16,7 @@ use tidemark_protocol::node::SchemaEditKind;
 use tidemark_protocol::{PageNo, ValueRef};
 
 use crate::change::{Change, Table};
+use crate::charge::Charge;
 use crate::column_matching::{Matching, match_columns};
 use crate::cursor::Rows;
 use crate::decoder::KEY_BYTES_MAX;
@@ -23,13 +24,14 @@ use crate::error::{Error, Result};
 use crate::listing::Listing;
 use crate::pages::{Pager, Pages};
 use crate::pairing::report_rows;
-use crate::record::append_to_key;
 use crate::schema::{Layouts, Object, SCHEMA_ROOT, Schema, extends, vector_tables};
 use crate::table_pair::{States, TablePair};
 use crate::walk::{PageMap, Walk};
 
 /// The most hashes of keyless rows held in memory. A larger table takes several passes.
 const HASHES_MAX: usize = if cfg!(test) { 64 } else { 1 << 20 };
+/// The memory for each of those hashes while their table grows.
+const HASH_BYTES: usize = 60;
 
 /// A database state that can also run SQL. Only SQLite can read the rows of R*Tree, and of FTS5 without its own content.
 pub trait Queryable: Pages {
@@ -80,15 +82,19 @@ pub(crate) fn compare_pages(
             && !of_vectors.contains(&name.to_ascii_lowercase())
             && detail.table.is_none_or(|it| it.eq_ignore_ascii_case(name))
     };
-    *known = Schema::new(&present, is_wanted, known, layouts)?;
+    *known = Schema::new(&states.old, &present, is_wanted, known, layouts)?;
     let present_schema = &*known;
-    let past_schema = Schema::new(&past, is_wanted, present_schema, layouts)?;
+    let past_schema = Schema::new(&states.new, &past, is_wanted, present_schema, layouts)?;
 
     let differing: Vec<_> = differing.iter().map(|page| page.0).collect();
     let mut map = map(&states.old, &present, present_schema, &differing)?;
     let mut walk = Walk::new(&mut map, states.old.count.max(states.new.count));
     walk.mark(&differing);
     let mut pairs = TablePair::all(present_schema, &past_schema, false);
+    // The shared columns are copies of those in both layouts.
+    states
+        .old
+        .keep((present_schema.bytes + past_schema.bytes) / 2)?;
     let shared: Vec<_> = pairs.iter_mut().map(SharedColumns::of).collect();
     TablePair::walk_all(&mut pairs, &mut walk, &states)?;
 
@@ -100,11 +106,11 @@ pub(crate) fn compare_pages(
     {
         is_any_touched = is_any_touched || pair.is_touched(&states)?;
     }
-    let mut found = compare_non_tables([&present, &past], is_wanted);
-    let mut listing = Listing::new(detail.rows);
+    let mut found = compare_non_tables(&states.old, [&present, &past], is_wanted)?;
+    let (mut listing, mut of_listing) = (Listing::new(detail.rows), Charge::default());
     for (pair, shared) in pairs.iter().zip(&shared) {
         let texts = [pair.old, pair.new].map(|it| it.map(|it| &*it.table.sql));
-        let mut difference = difference("table", &pair.table.name, texts);
+        let mut difference = difference(&states.old, "table", &pair.table.name, texts)?;
         // A full-text table may show the rows of another table. Reading them all is worth it only if the caller names the table.
         let may_show_change = sql.is_some()
             && ((is_any_touched && pair.new.is_some_and(|it| it.roots.is_empty()))
@@ -118,7 +124,7 @@ pub(crate) fn compare_pages(
         let sides = sides.map(|(stored, rows, table)| stored.map(|_| Rows { table, ..rows }));
         let mut note = |change: Change<'_>| {
             listing.note(change, &shared.matching.guessed, &mut difference);
-            Ok(())
+            of_listing.cover(&states.old, listing.bytes())
         };
         match sides {
             [Some(now), Some(then)] if shared.has_key => {
@@ -131,7 +137,7 @@ pub(crate) fn compare_pages(
             [None, Some(rows)] if pair.table.has_rows() => {
                 rows.for_each(|row| note(Change::Delete(row)))?;
             }
-            _ => match count_keyless_differences(sides, sql) {
+            _ => match count_keyless_differences(&states.old, sides, sql) {
                 Err(Error::Stopped) if !is_touched && !can_list_either(sides, sql) => continue,
                 Err(Error::Stopped) => difference.uncounted = true,
                 // Without a key, a wrong guess would count every row as deleted and inserted.
@@ -191,9 +197,10 @@ fn map(
 
 /// Compares indexes, views and triggers by their text.
 fn compare_non_tables(
+    pager: &Pager<'_>,
     states: [&[Object]; 2],
     is_wanted: impl Fn(&Object) -> bool,
-) -> Vec<ObjectDifference> {
+) -> Result<Vec<ObjectDifference>> {
     let mut texts = BTreeMap::<_, [Option<&str>; 2]>::new();
     for (side, objects) in states.into_iter().enumerate() {
         for it in objects
@@ -205,14 +212,22 @@ fn compare_non_tables(
     }
     texts
         .into_iter()
-        .map(|((kind, name), texts)| difference(kind, name, texts))
-        .filter(|it| it.schema.is_some())
+        .filter(|(_, [now, then])| now != then)
+        .map(|((kind, name), texts)| difference(pager, kind, name, texts))
         .collect()
 }
 
-fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> ObjectDifference {
-    let if_changed = |sql: Option<&str>| sql.filter(|_| now != then).map(str::to_owned);
-    ObjectDifference {
+fn difference(
+    pager: &Pager<'_>,
+    kind: &str,
+    name: &str,
+    [now, then]: [Option<&str>; 2],
+) -> Result<ObjectDifference> {
+    let changed = [now, then].map(|sql| sql.filter(|_| now != then));
+    let texts = changed.iter().flatten().map(|sql| sql.len());
+    pager.keep(size_of::<ObjectDifference>() + name.len() + texts.sum::<usize>())?;
+    let [sql_after, sql_before] = changed.map(|sql| sql.map(str::to_owned));
+    Ok(ObjectDifference {
         kind: kind.to_owned(),
         name: name.to_owned(),
         schema: match (now, then) {
@@ -220,12 +235,12 @@ fn difference(kind: &str, name: &str, [now, then]: [Option<&str>; 2]) -> ObjectD
             (_, None) => Some(SchemaEditKind::Created),
             _ => (now != then).then_some(SchemaEditKind::Altered),
         },
-        sql_before: if_changed(then),
-        sql_after: if_changed(now),
+        sql_before,
+        sql_after,
         counts: RowCounts::default(),
         uncounted: false,
         rows: Vec::new(),
-    }
+    })
 }
 
 /// A table in each state, with only the columns that both have, in the same order.
@@ -301,23 +316,26 @@ fn project(table: &Table, columns: &[usize]) -> Table {
 /// Counts the differing rows of a table without a key, which may have duplicates. `sides` has its rows now and then.
 /// Fails with [`Error::Stopped`] if they need SQL, and that cannot run.
 fn count_keyless_differences(
+    pager: &Pager<'_>,
     sides: [Option<Rows<'_>>; 2],
     sql: Option<[&dyn Queryable; 2]>,
 ) -> Result<RowCounts> {
-    let mut counts = RowCounts::default();
-    // Each pass handles the hashes with `hash % divisor == remainder`. A pass with too many is split in two.
+    let (mut counts, mut charge) = (RowCounts::default(), Charge::default());
+    // Each pass handles the hashes with `hash % divisor == remainder`. A pass with too many for its memory is split in two.
     let mut passes = vec![(0, 1_u64)];
     while let Some((remainder, divisor)) = passes.pop() {
-        let mut surplus = HashMap::<u64, i64>::new();
+        let (mut surplus, mut is_full) = (HashMap::<u64, i64>::new(), false);
         for (side, sign) in [(0, 1), (1, -1)] {
             let Some(rows) = sides[side] else { continue };
             hash_rows(sql.map(|states| states[side]), rows, |hash| {
-                if hash % divisor == remainder && surplus.len() <= HASHES_MAX {
+                if hash % divisor == remainder && !is_full {
                     *surplus.entry(hash).or_default() += sign;
+                    is_full = surplus.len() > HASHES_MAX
+                        || !charge.try_cover(pager, surplus.len() * HASH_BYTES);
                 }
             })?;
         }
-        if surplus.len() > HASHES_MAX {
+        if is_full {
             passes.extend([(remainder, 2 * divisor), (remainder + divisor, 2 * divisor)]);
             continue;
         }
@@ -341,16 +359,19 @@ fn hash_rows(
     mut take: impl FnMut(u64),
 ) -> Result<()> {
     let columns = &rows.table.layout.columns;
-    let (mut bytes, mut taken) = (Vec::new(), 0);
+    let (mut hasher, mut taken) = (DefaultHasher::new(), 0);
     // Each row ends with an extra NULL, so that a row without columns is counted too.
     let mut add = |value: ValueRef<'_>| {
-        append_to_key(value, &mut bytes);
+        match value {
+            ValueRef::Null => 0_u8.hash(&mut hasher),
+            ValueRef::Integer(integer) => (1_u8, integer).hash(&mut hasher),
+            ValueRef::Real(real) => (2_u8, real.to_bits()).hash(&mut hasher),
+            ValueRef::Text(text) => (3_u8, text).hash(&mut hasher),
+            ValueRef::Blob(blob) => (4_u8, blob).hash(&mut hasher),
+        }
         taken += 1;
         if taken > columns.len() {
-            let mut hasher = DefaultHasher::new();
-            hasher.write(&bytes);
-            take(hasher.finish());
-            bytes.clear();
+            take(std::mem::take(&mut hasher).finish());
             taken = 0;
         }
     };

@@ -66,6 +66,11 @@ impl Counter {
         Ok(tables.collect())
     }
 
+    /// Estimates the memory of the schemas that the counter keeps between two calls.
+    pub fn schema_bytes(&self) -> usize {
+        self.known.bytes + self.decoder.as_ref().map_or(0, Decoder::schema_bytes)
+    }
+
     /// Returns `None` if the states must be compared instead.
     fn decode(
         &mut self,
@@ -96,7 +101,11 @@ impl Counter {
                 | Change::Create(row)
                 | Change::Update { after: row, .. }
                 | Change::Delete(row) => {
-                    let rows = counts.entry(row.table.name.clone()).or_default();
+                    let name = &row.table.name;
+                    let rows = match counts.get_mut(name) {
+                        Some(rows) => rows,
+                        None => counts.entry(name.clone()).or_default(),
+                    };
                     change.count_in(rows.get_or_insert_default());
                 }
             }

@@ -9,9 +9,12 @@ use crate::change::{Row, Table};
 use crate::error::{Result, corrupt};
 use crate::node::{Cell, Node};
 use crate::pages::Pager;
-use crate::record::{append_to_key, decode};
+use crate::record::{append_to_key, decode, key_bytes_max};
 use crate::sabotage::{Fault, is_injected};
 use crate::walk::{CellRange, CellRanges};
+
+/// A merge join has a key for a side, and another while it looks ahead. The table of keys may hold a third.
+const KEY_COPIES_MAX: usize = 3;
 
 /// Some rows of a table in one state.
 #[derive(Clone, Copy)]
@@ -67,6 +70,9 @@ impl<'a> Rows<'a> {
     /// Encodes a row's key into the buffer `key`. Overflow pages are read only if the key extends into them.
     pub(crate) fn key(self, entry: &Entry, key: &mut Vec<u8>) -> Result<()> {
         let mut write = |row: Row<'_>| {
+            let bytes = row.key().map(|(_, value)| key_bytes_max(value));
+            self.pager
+                .make_scratch_room(KEY_COPIES_MAX * bytes.sum::<usize>())?;
             key.clear();
             key.push(u8::from(row.rowid.is_some()));
             row.key().for_each(|(_, value)| append_to_key(value, key));

@@ -124,6 +124,10 @@ impl Decoder {
         self.map.bytes()
     }
 
+    pub(crate) fn schema_bytes(&self) -> usize {
+        self.schema.bytes
+    }
+
     fn begin(
         pages: &dyn Pages,
         layouts: Arc<dyn Layouts>,
@@ -239,7 +243,7 @@ fn read_schema(
         (!is_internal || is_injected(Fault::ShowsInternalTables))
             && options.tables.as_ref().is_none_or(has_name)
     };
-    Schema::new(&objects, is_wanted, known, layouts)
+    Schema::new(pager, &objects, is_wanted, known, layouts)
 }
 
 /// Returns a pair for each table with one of these root pages. The schema is unchanged, so both sides are the same.

@@ -15,7 +15,7 @@ pub enum Error {
     Corrupt { page: PageNo, problem: &'static str },
     #[error("cannot read the definition of table {table}: {message}")]
     Layout { table: String, message: String },
-    /// The caller's memory budget has no room for a table's layout.
+    /// The caller's memory budget has no room.
     #[error(transparent)]
     Refused(Box<Failure>),
     #[error("the receiver of the changes stopped")]

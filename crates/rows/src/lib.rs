@@ -22,9 +22,10 @@
 //! `decoder` has the main path. `schema` reads the tables, and `table_pair` matches those of two states, which `renames` checks.
 //! `walk` finds the cells that may differ, and `pairing` matches their rows. `node` and `record` parse SQLite's file format.
 //! `comparison` uses the same parts to compare any two states, and `listing` writes their rows. `counter` counts the rows of each
-//! transaction.
+//! transaction. `charge` reserves memory.
 
 mod change;
+mod charge;
 mod column_matching;
 mod comparison;
 mod counter;
@@ -53,5 +54,5 @@ pub use counter::Counter;
 pub use decoder::{Decoder, Options};
 pub use error::Error;
 pub use pages::{LONG_RECORD_BYTES, Pages};
-pub use schema::Layouts;
+pub use schema::{Layouts, layout_bytes};
 pub use schema_rows::{SchemaRow, schema_rows};

@@ -24,6 +24,11 @@ impl Listing {
         Self { rows_max, bytes: 0 }
     }
 
+    /// Returns the memory of the rows that were listed so far.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Counts a changed row of `table`, and lists it if there is room. Other values in the `guessed` columns may only mean that the
     /// wrong columns were paired, so they make the number of updates unknown.
     pub(crate) fn note(

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use tidemark_protocol::PAGE_SIZE;
 
 use crate::error::{Result, corrupt};
-use crate::pages::{Image, Pager, u32_at};
+use crate::pages::{Image, LONG_RECORD_BYTES, Pager, u32_at};
 use crate::record::varint;
 
 /// Page 1 begins with the header of the file.
@@ -148,7 +148,10 @@ impl<'a> Cell<'a> {
         if self.record_bytes > RECORD_BYTES_MAX || self.overflow_pages() > pager.count as usize {
             return Err(corrupt(self.overflow, "its record is too long"));
         }
-        let _memory = pager.reserve(self.overflow, self.record_bytes)?;
+        let is_long = self.record_bytes > LONG_RECORD_BYTES;
+        let _memory = is_long
+            .then(|| pager.reserve(self.record_bytes))
+            .transpose()?;
         let mut record = Vec::with_capacity(self.record_bytes);
         record.extend_from_slice(self.local);
         let mut page = self.overflow;

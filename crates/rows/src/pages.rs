@@ -5,8 +5,9 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use tidemark_protocol::{PAGE_SIZE, PageNo};
+use tidemark_protocol::{Failure, PAGE_SIZE, PageNo};
 
+use crate::charge::Charge;
 use crate::error::{Error, Result, corrupt};
 
 /// Enough for a small transaction to read each page once.
@@ -24,8 +25,9 @@ pub trait Pages {
     /// Reads a page, numbered from 1. Decoding calls this often, so returning an error is the way to cancel it.
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()>;
 
-    /// Charges a row record above [`LONG_RECORD_BYTES`] to the memory budget, until the returned guard is dropped.
-    fn reserve(&self, _bytes: usize) -> io::Result<Box<dyn Any>> {
+    /// Charges memory to the budget, until the returned guard is dropped. It is asked for records above [`LONG_RECORD_BYTES`], and
+    /// for whatever else grows beyond that size within one call: the schema, keys, and the differences that were found.
+    fn reserve(&self, _bytes: usize) -> std::result::Result<Box<dyn Any>, Failure> {
         Ok(Box::new(()))
     }
 }
@@ -50,6 +52,10 @@ pub(crate) struct Pager<'a> {
     pages: &'a dyn Pages,
     pub(crate) count: u32,
     cache: RefCell<[Slot; CACHED_PAGES]>,
+    /// The bytes that the call keeps until it ends, and their charge.
+    kept: RefCell<(usize, Charge)>,
+    /// The charge for the largest temporary copy so far.
+    scratch: RefCell<Charge>,
 }
 
 impl<'a> Pager<'a> {
@@ -58,16 +64,27 @@ impl<'a> Pager<'a> {
             pages,
             count: pages.page_count(),
             cache: RefCell::default(),
+            kept: RefCell::default(),
+            scratch: RefCell::default(),
         }
     }
 
-    /// Charges a row record to the memory budget if it is long. `page` is its first overflow page, named in the error.
-    pub(crate) fn reserve(&self, page: u32, bytes: usize) -> Result<Option<Box<dyn Any>>> {
-        let reserved = (bytes > LONG_RECORD_BYTES).then(|| self.pages.reserve(bytes));
-        reserved.transpose().map_err(|source| Error::Read {
-            page: PageNo(page),
-            source,
-        })
+    /// Charges memory to the budget, until the returned guard is dropped.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<Box<dyn Any>> {
+        let reserved = self.pages.reserve(bytes);
+        reserved.map_err(|failure| Error::Refused(Box::new(failure)))
+    }
+
+    /// Charges `more` bytes that stay in use for as long as the pager.
+    pub(crate) fn keep(&self, more: usize) -> Result<()> {
+        let (bytes, charge) = &mut *self.kept.borrow_mut();
+        *bytes += more;
+        charge.cover(self, *bytes)
+    }
+
+    /// Charges temporary copies of this size, of which only one set exists at a time.
+    pub(crate) fn make_scratch_room(&self, bytes: usize) -> Result<()> {
+        self.scratch.borrow_mut().cover(self, bytes)
     }
 
     pub(crate) fn check(&self, page: u32) -> Result<()> {

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use crate::change::Change;
+use crate::charge::Charge;
 use crate::cursor::{Cursor, Entry, Rows};
 use crate::error::Result;
 use crate::node::Node;
@@ -161,14 +162,15 @@ impl<'a> Merge<'a> {
         key_bytes_max: usize,
         mut visit: impl FnMut(&Entry, Option<(u32, u16)>) -> Result<()>,
     ) -> Result<()> {
-        let mut partners = RowsByKey::new();
+        let (mut partners, mut charge) = (RowsByKey::new(), Charge::default());
         while let Some((entry, partner)) = self.next()? {
             let mut partner = partner.map(|it| (it.node.page, it.index));
             if partner.is_none() && self.uses_keys && !is_injected(Fault::PairsOnlyNeighbours) {
                 partner = match partners.get(&*self.key) {
                     Some(partner) => *partner,
                     None => {
-                        self.clone().look_ahead(key_bytes_max, &mut partners)?;
+                        self.clone()
+                            .look_ahead(key_bytes_max, &mut partners, &mut charge)?;
                         partners[&*self.key]
                     }
                 };
@@ -179,11 +181,17 @@ impl<'a> Merge<'a> {
     }
 
     /// Fills `partners` in one scan of the right rows, for the current key and the next keys that the merge cannot match.
-    fn look_ahead(mut self, key_bytes_max: usize, partners: &mut RowsByKey) -> Result<()> {
+    fn look_ahead(
+        mut self,
+        key_bytes_max: usize,
+        partners: &mut RowsByKey,
+        charge: &mut Charge,
+    ) -> Result<()> {
         partners.clear();
         partners.insert(self.key[..].into(), None);
         let mut bytes = self.key.len();
         while bytes < key_bytes_max
+            && charge.try_cover(self.left.pager, bytes)
             && let Some((_, partner)) = self.next()?
         {
             if partner.is_none() {

@@ -113,3 +113,11 @@ pub(crate) fn append_to_key(value: ValueRef<'_>, key: &mut Vec<u8>) {
         }
     }
 }
+
+/// Returns the most bytes that [`append_to_key`] appends for this value.
+pub(crate) fn key_bytes_max(value: ValueRef<'_>) -> usize {
+    match value {
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => 2 * bytes.len() + 3,
+        ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 9,
+    }
+}

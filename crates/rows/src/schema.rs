@@ -17,6 +17,13 @@ use crate::walk::CellRanges;
 /// The root of `sqlite_schema`.
 pub(crate) const SCHEMA_ROOT: u32 = 1;
 
+/// The memory of a schema object without its texts, in all the lists and maps that have it.
+const OBJECT_BYTES: usize = 256;
+/// The memory of a column without its name and type, including the allocator's rounding.
+const COLUMN_BYTES: usize = size_of::<Column>() + 48;
+/// To find a layout, SQLite stores and parses a definition. That takes up to so many times its length.
+const PARSING_COPIES: usize = 8;
+
 /// Provides tables' storage layouts, as the engine's `table_layout` does. A decoder calls it only for new definitions.
 pub trait Layouts: Send + Sync {
     /// Returns the layout of a table, given its name and SQL from `sqlite_schema`.
@@ -66,6 +73,8 @@ impl Object {
                 };
                 String::from_utf8_lossy(text).into_owned()
             });
+            // The name is copied twice more, to find a table by it and to follow renames.
+            pager.keep(OBJECT_BYTES + 3 * name.len() + sql.len())?;
             let root = if let ValueRef::Integer(root) = row.values[3] {
                 root
             } else {
@@ -144,6 +153,8 @@ pub(crate) struct Schema {
     pub(crate) by_root: HashMap<u32, usize>,
     /// All schema objects except SQLite's internal ones, including tables that are not selected.
     names: Vec<Name>,
+    /// An estimate of its memory.
+    pub(crate) bytes: usize,
 }
 
 /// What [`Schema::statements_since`] needs of an [`Object`].
@@ -157,6 +168,7 @@ struct Name {
 impl Schema {
     /// Builds the schema of the tables that `is_wanted` selects, without shadow tables. Reuses layouts from `known` for unchanged SQL.
     pub(crate) fn new(
+        pager: &Pager<'_>,
         objects: &[Object],
         is_wanted: impl Fn(&Object) -> bool,
         known: &Self,
@@ -164,7 +176,7 @@ impl Schema {
     ) -> Result<Self> {
         let table_of = |object: &Object| match known.get(&object.name) {
             Some(known) if known.table.sql == object.sql => Ok(known.table.clone()),
-            _ => build_table(object, layouts).map(Arc::new),
+            _ => build_table(pager, object, layouts).map(Arc::new),
         };
         let all = objects.iter().filter(|object| object.kind == "table");
         let ordinary = all.clone().filter(|object| object.root != 0);
@@ -211,7 +223,12 @@ impl Schema {
             name: it.name.clone(),
             is_table: it.kind == "table",
         });
+        let of_names = objects.iter().map(|it| OBJECT_BYTES + it.name.len());
+        let of_tables = tables
+            .iter()
+            .map(|it| layout_bytes(&it.table.sql, &it.table.layout));
         Ok(Self {
+            bytes: of_names.chain(of_tables).sum(),
             tables,
             by_root,
             names: names.collect(),
@@ -237,10 +254,18 @@ impl Schema {
     }
 }
 
-fn build_table(object: &Object, layouts: &dyn Layouts) -> Result<Table> {
+/// Estimates the memory of a table's definition and layout. The SQL counts twice, because the names, types and defaults are copied
+/// from it.
+pub fn layout_bytes(sql: &str, layout: &Layout) -> usize {
+    2 * sql.len() + layout.columns.capacity() * COLUMN_BYTES
+}
+
+fn build_table(pager: &Pager<'_>, object: &Object, layouts: &dyn Layouts) -> Result<Table> {
+    pager.make_scratch_room(PARSING_COPIES * object.sql.len())?;
     let (name, sql) = (object.name.clone(), object.sql.clone());
     let message = match layouts.layout(&name, &sql) {
         Ok(layout) if layout.key.iter().all(|at| *at < layout.columns.len()) => {
+            pager.keep(layout_bytes(&sql, &layout))?;
             let reserved = layouts.reserve(&sql, &layout);
             reserved.map_err(|failure| Error::Refused(Box::new(failure)))?;
             return Ok(Table { name, sql, layout });

@@ -6,3 +6,4 @@ mod comparison;
 mod database;
 mod differential;
 mod malformed;
+mod memory;

@@ -48,7 +48,7 @@ use tidemark_host::Threads;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::changes::{ChangeSource, ChangeStream, ChangesRequest, Item, OpenOutcome};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::history_search::ChangedTable;
+use tidemark_protocol::history_search::CountedTables;
 use tidemark_protocol::{DatabaseId, Failure, Position};
 
 pub use self::config::ChangesConfig;
@@ -113,7 +113,7 @@ impl ChangeSource for Changes {
         database: DatabaseId,
         states: (Position, Position),
         table: Option<String>,
-    ) -> Result<HashMap<Position, Vec<ChangedTable>>, Failure> {
+    ) -> Result<HashMap<Position, CountedTables>, Failure> {
         row_counts::count(&self.context, database, states, table).await
     }
 }

@@ -10,14 +10,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidemark_engine::{Control, Database, ReadError, View, table_layout};
-use tidemark_host::budget::{Holder, Pool};
+use tidemark_host::budget::{Holder, Pool, Work, WorkingMemory};
 use tidemark_protocol::difference::ObjectDifference;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::value::without_params;
-use tidemark_protocol::{PAGE_SIZE, PageNo, Position, ValueRef};
+use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, Position, ValueRef};
 use tidemark_rows::{Detail, Pages, Queryable, compare};
 
 use crate::changes::past::differing_pages;
+
+/// The memory for each page of the larger state: its hash, and its place in the lists and maps of the comparison.
+const PAGE_BYTES: usize = 32;
 
 /// The reason why two states could not be compared.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +28,19 @@ pub enum CompareError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Decode(#[from] tidemark_rows::Error),
+    Decode(tidemark_rows::Error),
+    /// The node's budget has no room for the comparison.
+    #[error(transparent)]
+    Memory(#[from] Failure),
+}
+
+impl From<tidemark_rows::Error> for CompareError {
+    fn from(error: tidemark_rows::Error) -> Self {
+        if let tidemark_rows::Error::Refused(failure) = error {
+            return Self::Memory(*failure);
+        }
+        Self::Decode(error)
+    }
 }
 
 /// One side of a comparison.
@@ -45,19 +60,26 @@ pub fn differences(
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<([Position; 2], Vec<ObjectDifference>), CompareError> {
     let error = &Cell::new(None);
+    let (pool, holder) = (
+        &to.database.budget().statement_bytes,
+        Holder::of(to.database.id()),
+    );
     let open = |database: &Arc<Database>| -> Result<_, ReadError> {
         database.position().ok_or(ReadError::Damaged {
             database: database.id(),
         })?;
         Ok(State {
             view: database.view()?,
-            memory: database.budget().statement_bytes.clone(),
+            pool,
+            holder,
             deadline,
             is_wanted,
             error,
         })
     };
     let (now, then) = (open(to.database)?, open(from.database)?);
+    let mut memory = WorkingMemory::new(pool, holder, Work::COMPARISON);
+    memory.grow(now.page_count().max(then.page_count()) as usize * PAGE_BYTES)?;
     let [old, new] = [(from, &then), (to, &now)].map(|(state, opened)| match state.hashes {
         Some(hashes) => Cow::Borrowed(hashes),
         None => Cow::Owned(opened.view.known_hashes()),
@@ -77,7 +99,8 @@ pub fn differences(
 
 struct State<'a> {
     view: View,
-    memory: Pool,
+    pool: &'a Pool,
+    holder: Holder,
     deadline: Instant,
     is_wanted: &'a dyn Fn() -> bool,
     /// The cause of a failed read, saved here because `compare` only gets a generic error.
@@ -100,12 +123,11 @@ impl Pages for State<'_> {
         })
     }
 
-    fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
-        let Some(reserved) = self.memory.try_reserve(Holder::NODE, bytes) else {
-            self.error.set(Some(AnswerLimit::Memory.into()));
-            return Err(io::ErrorKind::OutOfMemory.into());
-        };
-        Ok(Box::new(reserved))
+    fn reserve(&self, bytes: usize) -> Result<Box<dyn Any>, Failure> {
+        match self.pool.try_reserve(self.holder, bytes) {
+            Some(reserved) => Ok(Box::new(reserved)),
+            None => Err(Work::COMPARISON.refusal(self.pool, bytes)),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use tidemark_catalogue::deletions::Deletion;
 use tidemark_catalogue::epoch_ends::RestoreOutcome;
 use tidemark_consensus::{Consensus, RpcServer};
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
+use tidemark_host::budget::{Holder, Work, WorkingMemory};
 use tidemark_host::{Deadline, SteadyClock};
 use tidemark_moves::past::{CellHistory as _, FoundState, Search};
 use tidemark_protocol::contract::LONG_WORK_MAX;
@@ -101,7 +102,7 @@ impl FailureContext {
                 Failure::overloaded(text).retry_after(BUSY_RETRY_DELAY)
             }
             HistoryError::Stopped => shut_down(),
-            HistoryError::Remote(failure) => failure,
+            HistoryError::Remote(failure) | HistoryError::Memory(failure) => failure,
             error @ (HistoryError::Archive(_)
             | HistoryError::Engine(_)
             | HistoryError::Open(_)
@@ -233,7 +234,11 @@ impl PastStates {
         };
         let (entry, horizon_ms) = (entry_of(catalogue, handle)?, self.archive()?.horizon_ms());
         let bookmark = until.bookmark(catalogue.bookmark_key());
-        let entries = search.transactions(entry, until, query, horizon_ms).await?;
+        let pool = &handle.database().budget().answer_bytes;
+        let memory = WorkingMemory::new(pool, Holder::of(entry.id), Work::HISTORY);
+        let entries = search
+            .transactions(entry, until, query, horizon_ms, memory)
+            .await?;
         // An undeletion begins the numbering again, so the recoveries on record say nothing about the states before it.
         let states = entries.iter().filter(|it| !it.before_undelete);
         let is_lost =

@@ -93,6 +93,7 @@ impl Leader<'_> {
                 found.map_err(|error| match (closing(), error) {
                     (Some(handle), _) => handle.closing_failure(),
                     (None, CompareError::Read(error)) => read_failure(error, uuid, deadline.limit),
+                    (None, CompareError::Memory(failure)) => failure,
                     (None, error @ CompareError::Decode(_)) => Failure::internal(error.to_string()),
                 })
             });

@@ -48,6 +48,15 @@ pub struct HistoryEntry {
     pub schema: Vec<SchemaEdit>,
 }
 
+impl HistoryEntry {
+    /// Estimates the entry's memory.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        let edits = self.schema.iter().map(SchemaEdit::memory_bytes);
+        size_of::<Self>() + self.time.capacity() + edits.sum::<usize>()
+    }
+}
+
 /// What a transaction did to one object of the schema.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SchemaEdit {
@@ -58,6 +67,14 @@ pub struct SchemaEdit {
     pub name: String,
     /// Whether the object was created, altered or dropped.
     pub change: SchemaEditKind,
+}
+
+impl SchemaEdit {
+    /// Estimates the edit's memory, including the allocator's rounding.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.name.len() + 48
+    }
 }
 
 /// What happened to an object of the schema. A renamed one is dropped and created.

@@ -3,16 +3,16 @@
 use axum::extract::Request;
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
+use tidemark_host::budget::Work;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::difference::{CompareQuery, Comparison, LISTED_ROWS_MAX};
 use tidemark_protocol::{DatabaseId, Failure, Operation};
 use tidemark_router::forwarder::Effect;
 
-use super::{count, moment, query_params};
+use super::{count, memory, moment, query_params};
 use crate::api::Shared;
 use crate::database_call::DatabaseCall;
 
@@ -43,7 +43,8 @@ pub(crate) async fn compare(gateway: Shared, path: DatabasePath, request: Reques
             let other = find_other(call, query, &options).await?.unwrap_or(database);
             let compare = Operation::Compare(database, other, query.clone());
             let comparison: Comparison = caller.ask(compare, &options).await?;
-            Ok(envelope::success(&comparison, None))
+            let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
+            memory::success(comparison, memory)
         })
         .await
     };

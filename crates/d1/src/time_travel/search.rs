@@ -9,21 +9,21 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 use serde::Deserialize;
-use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
 use tidemark_host::Deadline;
+use tidemark_host::budget::{Work, WorkingMemory};
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::history_search::{
-    ChangeKind, ChangedTable, FoundTransaction, HistoryGap, HistorySearch,
+    ChangeKind, ChangedTable, CountedTables, FoundTransaction, HistoryGap, HistorySearch,
     SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position};
 use tidemark_router::forwarder::Effect;
 
-use super::{HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX, count, moment, query_params};
+use super::{HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX, count, memory, moment, query_params};
 use crate::api::Shared;
 use crate::database_call::DatabaseCall;
 use crate::databases::number;
@@ -34,6 +34,8 @@ const SEARCHED_DEFAULT: u64 = 1000;
 const REPLAYED_PAGES_MAX: u32 = 65_536;
 /// After this time, a request with a filter begins no further replay, and one without a filter stops counting.
 const COUNTING_TIME: Duration = Duration::from_secs(10);
+/// A request ends early once the transactions that it has found take this much memory. Its client may continue.
+const FOUND_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Deserialize)]
 struct Parameters {
@@ -52,8 +54,18 @@ pub(crate) async fn search(gateway: Shared, path: DatabasePath, request: Request
         let call = &DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
         let search = &parse(query_params(&head.uri)?)?;
         call.at_leader(Effect::Reads, |options| async move {
-            let found = find(call, search, &options).await?;
-            Ok(envelope::success(&found, None))
+            let database = call.require_id(&options)?;
+            let mut search = search.clone();
+            loop {
+                let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
+                match find(call, database, &search, &options, &mut memory).await {
+                    // Examine fewer transactions if the node cannot hold so many. The client may continue with the others.
+                    Err(failure) if failure.kind == FailureKind::TooLarge && search.search > 1 => {
+                        search.search = search.search.div_ceil(16);
+                    }
+                    found => return memory::success(found?, memory),
+                }
+            }
         })
         .await
     };
@@ -96,10 +108,11 @@ fn parse(asked: Parameters) -> Result<HistorySearch, Failure> {
 
 async fn find(
     call: &DatabaseCall<'_>,
+    database: DatabaseId,
     search: &HistorySearch,
     options: &RequestOptions,
+    memory: &mut WorkingMemory,
 ) -> Result<SearchResult, Failure> {
-    let database = call.require_id(options)?;
     let query = HistoryQuery {
         until: search.until,
         schema_only: search.kind == Some(ChangeKind::Schema),
@@ -114,9 +127,11 @@ async fn find(
         .caller
         .ask(Operation::History(database, query), options)
         .await?;
+    memory.grow(listed.iter().map(HistoryEntry::memory_bytes).sum())?;
     let (mut found, time) = (SearchResult::default(), Deadline::after(COUNTING_TIME));
     let mut rest = &listed[..listed.len().min(search.search)];
-    while !rest.is_empty() && found.transactions.len() < search.limit {
+    let (mut found_bytes, mut has_enough) = (0, false);
+    while !rest.is_empty() && !has_enough {
         let countable = if query.schema_only {
             0
         } else {
@@ -138,16 +153,25 @@ async fn find(
         let part;
         (part, rest) = rest.split_at(countable.max(1));
         for entry in part {
-            let transaction = FoundTransaction {
-                tables: counts.remove(&entry.bookmark.claimed()),
+            found.searched += 1;
+            let tables = counts.remove(&entry.bookmark.claimed());
+            if !search.matches_counts(entry, tables.as_ref().map(|all| all.iter().map(|it| it.1))) {
+                continue;
+            }
+            let names = tables
+                .iter()
+                .flatten()
+                .map(|(name, _)| size_of::<ChangedTable>() + name.len());
+            let bytes = entry.memory_bytes() + names.sum::<usize>();
+            memory.grow(bytes)?;
+            found.transactions.push(FoundTransaction {
+                tables: tables.map(changed_tables),
                 abandoned: !entry.before_undelete && abandoned.contains(&entry.bookmark.claimed()),
                 entry: entry.clone(),
-            };
-            found.searched += 1;
-            if search.matches(&transaction) {
-                found.transactions.push(transaction);
-            }
-            if found.transactions.len() == search.limit {
+            });
+            found_bytes += bytes;
+            has_enough = found.transactions.len() == search.limit || found_bytes >= FOUND_BYTES_MAX;
+            if has_enough {
                 break;
             }
         }
@@ -163,6 +187,14 @@ async fn find(
             .collect();
     }
     Ok(found)
+}
+
+fn changed_tables(counted: CountedTables) -> Vec<ChangedTable> {
+    let tables = counted.into_iter().map(|(name, rows)| ChangedTable {
+        name: name.to_string(),
+        rows,
+    });
+    tables.collect()
 }
 
 /// Returns how many of the first entries one replay can count: each must build on the next in the list.
@@ -184,7 +216,7 @@ async fn count_rows(
     database: DatabaseId,
     entries: &[HistoryEntry],
     search: &HistorySearch,
-) -> Result<HashMap<Position, Vec<ChangedTable>>, Failure> {
+) -> Result<HashMap<Position, CountedTables>, Failure> {
     let (Some(source), Some(newest), Some(oldest)) =
         (&call.gateway.changes, entries.first(), entries.last())
     else {

@@ -27,6 +27,9 @@ pub enum HistoryError {
     /// Another cell did not send the state.
     #[error(transparent)]
     Remote(tidemark_protocol::Failure),
+    /// The node's budget has no room for a listing.
+    #[error(transparent)]
+    Memory(tidemark_protocol::Failure),
     /// The thread that did the work has ended.
     #[error("the node is shutting down")]
     Stopped,

@@ -4,12 +4,16 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tidemark_archive::{ArchiveError, Commit, History, TimeLookup};
+use tidemark_archive::{ArchiveError, Commit, History, TimeLookup, WalkError};
+use tidemark_host::budget::{Holder, Work, WorkingMemory};
 use tidemark_protocol::clock::ClockStep;
-use tidemark_protocol::node::HistoryQuery;
+use tidemark_protocol::node::{HistoryEntry, HistoryQuery, SchemaEdit};
 use tidemark_protocol::{LocalId, Position, Seq, with_causes};
 
 use super::{Archive, HistoryError, PAGES};
+
+/// A listing may take this much memory, or an eighth of the memory for answers if that is more.
+const LISTING_BYTES: usize = 16 << 20;
 
 /// The recorded states on both sides of a state that the history lacks.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,28 +77,42 @@ impl Archive {
             // The blocking thread watches this `Arc`, and stops when this future is dropped.
             let caller = Arc::new(());
             let waits = Arc::downgrade(&caller);
-            let listings = &self.environment.budget.history_listings;
-            let permit = listings.reserve(1).await;
+            let (budget, holder) = (&self.environment.budget, Holder::of(database));
+            let [mut of_schemas, mut of_list] = [&budget.statement_bytes, &budget.answer_bytes]
+                .map(|pool| WorkingMemory::new(pool, holder, Work::HISTORY));
+            let bytes_max = LISTING_BYTES.max(budget.answer_bytes.size() / 8);
+            let permit = budget.history_listings.reserve(1).await;
             let listed = self.read(database, move |history| {
                 let _permit = permit;
                 let mut commits = Vec::new();
-                history.walk_back(until, PAGES, |commit| {
+                let walked = history.walk_back(until, PAGES, &mut of_schemas, |commit| {
                     if from.is_some_and(|from| !commit.base.reached(&from)) {
-                        return ControlFlow::Break(());
+                        return Ok(ControlFlow::Break(()));
                     }
                     // Stop at `from` without reading the previous transaction, which may be as large as the whole database.
                     let is_first = Some(commit.base) == from;
                     if !query.schema_only || !commit.schema.is_empty() {
+                        // A search needs two transactions to get ahead, however large they are.
+                        if commits.len() >= 2 && of_list.bytes() > bytes_max {
+                            return Err(Work::HISTORY.too_large(bytes_max));
+                        }
+                        // The caller makes an entry of each.
+                        let edits = commit.schema.iter().map(SchemaEdit::memory_bytes);
+                        of_list.grow(size_of::<(Commit, HistoryEntry)>() + edits.sum::<usize>())?;
                         commits.push(commit);
                     }
                     match !is_first && commits.len() < query.limit && waits.strong_count() > 0 {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(()),
+                        true => Ok(ControlFlow::Continue(())),
+                        false => Ok(ControlFlow::Break(())),
                     }
-                })?;
-                Ok(commits)
+                });
+                match walked {
+                    Ok(()) => Ok(Ok((commits, of_list))),
+                    Err(WalkError::Memory(failure)) => Ok(Err(HistoryError::Memory(failure))),
+                    Err(WalkError::Archive(error)) => Err(error),
+                }
             });
-            listed.await
+            listed.await?.map(|(commits, _memory)| commits)
         })
     }
 

@@ -18,7 +18,7 @@ use tidemark_history::{REMOTE_PAGES_MAX, RemoteState};
 use tidemark_host::{Deadline, Threads, on_thread};
 use tidemark_net::{ClusterSecret, read_whole, unauthorized};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
-use tidemark_protocol::node::HistoryQuery;
+use tidemark_protocol::node::{HistoryEntry, HistoryQuery};
 use tidemark_protocol::{
     CellId, DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
     failure_texts, headers,
@@ -373,7 +373,14 @@ impl Server {
                     schema_only,
                     limit,
                 };
-                reply(history.transactions(&stay, until, query).await)
+                let listed = history.transactions(&stay, until, query).await?;
+                // The other cell can only reserve memory for the list once it has read it.
+                if listed.iter().map(HistoryEntry::memory_bytes).sum::<usize>() > ANSWER_BYTES_MAX {
+                    return Err(Failure::too_large(format!(
+                        "the list of these transactions takes more than {ANSWER_BYTES_MAX} bytes: ask for fewer with limit or search"
+                    )));
+                }
+                reply(Ok(listed))
             }
             PastRequest::Ancestry(stay, state, end) => {
                 reply(Ok(history.went_through(&stay, state, end).await))

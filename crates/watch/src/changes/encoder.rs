@@ -120,11 +120,6 @@ pub(super) fn failure(error: &Error) -> Failure {
     if let Error::Refused(refusal) = error {
         return Failure::clone(refusal);
     }
-    if let Error::Read { source, .. } = error
-        && let Some(refusal) = source.get_ref().and_then(|it| it.downcast_ref::<Failure>())
-    {
-        return refusal.clone();
-    }
     let kind = if matches!(error, Error::Read { .. }) {
         FailureKind::Unavailable
     } else {

@@ -5,17 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tidemark_host::budget::{Holder, Reservation};
-use tidemark_protocol::layout::{Column, Layout};
+use tidemark_protocol::layout::Layout;
 use tidemark_protocol::{DatabaseId, Failure, LocalId};
-use tidemark_rows::{Decoder, Layouts};
+use tidemark_rows::{Decoder, Layouts, layout_bytes};
 
 use super::context::{Context, overloaded};
 
 /// The error message for a table layout that exceeds the memory budget.
 const NO_MEMORY: &str =
     "this node has no memory for the definitions of so many tables: try again, or another node";
-/// The memory of a column without its name and type, including the allocator's rounding.
-const COLUMN_BYTES: usize = size_of::<Column>() + 48;
 
 /// Provides table layouts to one encoder, and charges them to the memory budget.
 pub(super) struct CountedLayouts {
@@ -35,7 +33,10 @@ impl CountedLayouts {
     /// Releases the memory reserved for layouts that `decoder` no longer uses.
     pub(super) fn keep_only(&self, decoder: &Decoder) {
         if self.has_grown.swap(false, Relaxed) {
-            let kept: usize = decoder.tables().map(|it| bytes(&it.sql, &it.layout)).sum();
+            let kept: usize = decoder
+                .tables()
+                .map(|it| layout_bytes(&it.sql, &it.layout))
+                .sum();
             let mut memory = self.memory.lock();
             let released = memory.amount().saturating_sub(kept);
             memory.shrink(released);
@@ -50,13 +51,8 @@ impl Layouts for CountedLayouts {
 
     fn reserve(&self, sql: &str, layout: &Layout) -> Result<(), Failure> {
         self.has_grown.store(true, Relaxed);
-        let fits = self.memory.lock().try_grow(bytes(sql, layout));
+        let fits = self.memory.lock().try_grow(layout_bytes(sql, layout));
         fits.then_some(())
             .ok_or_else(|| overloaded(NO_MEMORY.to_owned()))
     }
-}
-
-/// Estimates a layout's memory. The SQL counts twice, because the names, types and defaults are copied from it.
-fn bytes(sql: &str, layout: &Layout) -> usize {
-    2 * sql.len() + layout.columns.capacity() * COLUMN_BYTES
 }

@@ -7,14 +7,19 @@ use std::io;
 use std::sync::Arc;
 
 use tidemark_engine::{Batch, View};
-use tidemark_protocol::{PAGE_SIZE, PageNo};
+use tidemark_host::budget::{Holder, Work};
+use tidemark_protocol::{Failure, PAGE_SIZE, PageNo};
 use tidemark_rows::Pages;
 
 use super::context::Job;
-use super::long_rows;
 
 /// The most pages that [`RewoundView`] caches. Most transactions pass through the same few interior pages.
 const CACHED_PAGES_MAX: usize = 128;
+
+const DECODING: Work = Work {
+    what: "reading a long row or a large schema",
+    advice: "ask for fewer tables",
+};
 
 type Page = [u8; PAGE_SIZE];
 
@@ -36,9 +41,12 @@ impl<F: Fn(PageNo, &mut Page) -> io::Result<()>> Pages for State<'_, F> {
         (self.read)(page, into)
     }
 
-    fn reserve(&self, bytes: usize) -> io::Result<Box<dyn Any>> {
-        let reserved = long_rows::reserve(&self.job.context.statement_bytes, 0, bytes);
-        Ok(Box::new(reserved.map_err(io::Error::other)?))
+    fn reserve(&self, bytes: usize) -> Result<Box<dyn Any>, Failure> {
+        let pool = &self.job.context.statement_bytes;
+        match pool.try_reserve(Holder::NODE, bytes) {
+            Some(reserved) => Ok(Box::new(reserved)),
+            None => Err(DECODING.refusal(pool, bytes)),
+        }
     }
 }
 

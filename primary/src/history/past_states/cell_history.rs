@@ -162,7 +162,7 @@ impl CellHistory for PastStates {
             time: timestamp(commit.point.clock_ms),
             bookmark: failures.bookmark(commit.point.position),
             previous_bookmark: failures.bookmark(commit.base),
-            pages: commit.pages.len().try_into().unwrap_or(u32::MAX),
+            pages: commit.pages,
             before_undelete: false,
             schema: commit.schema,
         });
