@@ -36,7 +36,7 @@ const CONCURRENCY_MIN: usize = 2;
 const CONCURRENCY_MAX: usize = 32;
 /// More databases checkpoint together if it would otherwise take more rounds than this.
 const ROUNDS_MAX: usize = 100;
-/// After this time, checkpoints run at full concurrency, because one may be waiting for a write lock while the Raft log grows.
+/// After this time, checkpoints run at full concurrency, because one may be waiting for a long write while the Raft log grows.
 const FULL_CONCURRENCY_DELAY: Duration = Duration::from_secs(5);
 /// The action that the error names if a database does not become durable.
 const PERSIST: &str = "persist a database";

@@ -100,6 +100,24 @@ pub enum StepResult {
     Forward(Why),
 }
 
+/// What an open transaction keeps waiting. It is always something in the transaction's own database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, derive_more::Display)]
+pub enum Blocked {
+    /// A write, a move or a deletion.
+    #[display("another request waited for the write lock of its database")]
+    Writer,
+    /// A transaction that reads.
+    #[display(
+        "another transaction waited for one of its database's readers, which were all in use"
+    )]
+    Reader,
+    /// A checkpoint that is due.
+    #[display(
+        "its snapshot kept the WAL of its database from starting over, although 16 MB or more were written"
+    )]
+    Checkpoint,
+}
+
 /// The reason why a transaction ended while its client believed that it was open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndReason {
@@ -107,15 +125,19 @@ pub enum EndReason {
     Committed,
     /// The client rolled the transaction back.
     RolledBack,
-    /// Rolled back, because the client was idle while others waited.
+    /// Rolled back, because the client was idle for too long.
     Idle {
         /// How long the client was idle.
         after: Duration,
+        /// What waited for the transaction, and so shortened its time limit.
+        blocked: Option<Blocked>,
     },
     /// Rolled back, because the transaction stayed open too long while others waited.
     Long {
         /// How long the transaction was open.
         after: Duration,
+        /// What waited for it.
+        blocked: Blocked,
     },
     /// Rolled back when the leader's term ended or the database moved, or so long ago that the reason is no longer stored.
     Lost,

@@ -300,12 +300,20 @@ fn ended_error(over: EndReason) -> Refusal {
             "TRANSACTION_COMMITTED",
             "the transaction was committed before",
         ),
-        EndReason::Idle { after } => {
-            let text = format!("the transaction was undone: nothing came for it in {after:.1?}");
+        EndReason::Idle { after, blocked } => {
+            let why = match blocked {
+                Some(blocked) => format!("and {blocked}"),
+                None => "which is the limit even if nothing waits for it".to_owned(),
+            };
+            let text = format!(
+                "the transaction was undone: nothing came for it in {after:.1?}, {why}. Repeat it with shorter pauses"
+            );
             refusal("TRANSACTION_TIMEOUT", text)
         }
-        EndReason::Long { after } => {
-            let text = format!("the transaction was undone after {after:.1?}, for others waited");
+        EndReason::Long { after, blocked } => {
+            let text = format!(
+                "the transaction was undone after {after:.1?}, because {blocked}. Split it into shorter ones"
+            );
             refusal("TRANSACTION_TIMEOUT", text)
         }
         EndReason::RolledBack => {

@@ -560,7 +560,7 @@ async fn writes_are_answered_while_a_checkpoint_copies_the_wal() {
 
 /// The log must be purged even if some database always has an open transaction, or the disk fills.
 #[tokio::test(flavor = "multi_thread")]
-async fn purge_of_the_log_waits_for_the_write_lock() {
+async fn purge_of_the_log_passes_an_open_transaction() {
     let (_home, primary, handle, term) = start_with_database().await;
     write(&handle, TABLE, term).await.unwrap();
     let name = RequestId::from_bytes([7; 16]);
@@ -575,13 +575,9 @@ async fn purge_of_the_log_waits_for_the_write_lock() {
     let Ok(StepOutcome::Done(_, written)) = step.begin(Mode::Write, Seq::ZERO).await else {
         panic!("the lock is free")
     };
-    let persisted = handle.persist();
-    let rolled_back = step.roll_back().await.unwrap();
-    assert!(
-        matches!(rolled_back, StepOutcome::Done(..)),
-        "open until now"
-    );
-    assert_eq!(persisted.await.unwrap(), written);
+    assert_eq!(handle.persist().await.unwrap(), written);
+    let committed = step.commit().await.unwrap();
+    assert!(matches!(committed, StepOutcome::Done(..)), "{committed:?}");
     drop(handle);
     primary.stop().await;
 }

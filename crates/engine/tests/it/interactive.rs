@@ -1,6 +1,7 @@
 //! Interactive transactions, which stay open between calls. Only their own client sees their changes.
 
 use tidemark_engine::{CheckpointMode, ExecuteError, Options};
+use tidemark_host::budget::Pool;
 use tidemark_protocol::{PageNo, Rights, Transaction};
 
 use crate::support::{Node, Random, Rows, TRANSACTION, soon, stamp, statement};
@@ -190,12 +191,8 @@ fn savepoints_bring_back_what_was_there() {
 fn other_work_on_the_files_ends_it() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a)");
-    let works: [fn(&mut Node); 3] = [
+    let works: [fn(&mut Node); 2] = [
         |node| drop(node.commit("INSERT INTO t VALUES(1)")),
-        |node| {
-            let done = node.owner.checkpoint(CheckpointMode::Truncate);
-            assert!(!done.expect("done").busy);
-        },
         |node| node.owner.discard().expect("nothing awaits"),
     ];
     for work in works {
@@ -210,6 +207,37 @@ fn other_work_on_the_files_ends_it() {
         );
         assert_eq!(counted(&node), 1);
     }
+}
+
+/// The transaction reads pages that were dirty or in the WAL when it began. None of its own changes may reach the files.
+#[test]
+fn checkpoint_leaves_it_open_and_makes_only_earlier_commits_durable() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(a); CREATE TABLE in_wal AS SELECT zeroblob(50000) AS a");
+    node.owner.keep_dirty_pages(Pool::new(usize::MAX));
+    node.commit("CREATE TABLE dirty AS SELECT zeroblob(50000) AS a");
+    let before = node.owner.position();
+    // A new connection has no page in its cache.
+    node.owner.disconnect();
+    node.begin();
+    node.run_in_transaction("INSERT INTO t VALUES(zeroblob(20000000))");
+    node.run_in_transaction("SAVEPOINT s");
+    node.run_in_transaction("INSERT INTO t VALUES(0)");
+
+    assert_eq!(node.owner.sync_wal().ok(), before);
+    let done = node
+        .owner
+        .checkpoint(CheckpointMode::Truncate)
+        .expect("done");
+    assert_eq!(
+        (done.durable, done.wal_frames, counted(&node)),
+        (before, 0, 0)
+    );
+
+    node.run_in_transaction("ROLLBACK TO s");
+    node.run_in_transaction("INSERT INTO t SELECT 1 FROM in_wal JOIN dirty USING (a)");
+    node.finish();
+    assert_eq!(counted(&node), 2);
 }
 
 /// After a deferred constraint fails the commit, the client can still fix the violation.

@@ -7,14 +7,19 @@
 //! Invariant: every transaction that is open at this node has an entry. An id without an entry is allowed, so that a client can ask a
 //! new leader whether its COMMIT succeeded at the old one.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, Right, Rights};
+use tokio::time::Instant;
 
-/// When the young map reaches this size, it replaces the old map, whose transactions are rolled back.
-const GENERATION_MAX: usize = 32_768;
+/// At this many entries, half of them are evicted, and their transactions are rolled back.
+const ENTRIES_MAX: usize = 65_536;
+/// An entry that was not used for so long is evicted first. The leader ends an idle transaction well before that.
+const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// The identity of a token's holder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,13 +53,11 @@ impl Holder {
 
 /// The owners of the transactions that are open at this node.
 #[derive(Default)]
-pub(super) struct Owners(Mutex<Generations>);
+pub(super) struct Owners(Mutex<Entries>);
 
+/// The holder of each transaction, and the time of its last use.
 #[derive(Default)]
-struct Generations {
-    young: HashMap<Transaction, Holder>,
-    old: HashMap<Transaction, Holder>,
-}
+struct Entries(HashMap<Transaction, (Holder, Instant)>);
 
 impl Owners {
     /// Fails if the transaction belongs to another token. Otherwise returns whether it has an entry.
@@ -71,36 +74,56 @@ impl Owners {
     ) -> Result<bool, Failure> {
         let mut all = self.0.lock();
         let was_known = all.check(transaction, holder)?;
-        all.old.remove(&transaction);
-        all.young.insert(transaction, holder);
-        if all.young.len() >= GENERATION_MAX {
-            let young = std::mem::take(&mut all.young);
-            let evicted = std::mem::replace(&mut all.old, young);
+        all.0.insert(transaction, (holder, Instant::now()));
+        if all.0.len() >= ENTRIES_MAX {
+            let evicted = all.evict_half();
             drop(all);
-            evicted.into_keys().for_each(undo);
+            evicted.into_iter().for_each(undo);
         }
         Ok(was_known)
     }
 
     /// Removes the entry of a transaction that has ended.
     pub(super) fn release(&self, transaction: Transaction) {
-        let mut all = self.0.lock();
-        all.young.remove(&transaction);
-        all.old.remove(&transaction);
+        self.0.lock().0.remove(&transaction);
     }
 }
 
-impl Generations {
+impl Entries {
     fn check(&self, transaction: Transaction, holder: Holder) -> Result<bool, Failure> {
-        let former = self.young.get(&transaction);
-        match former.or_else(|| self.old.get(&transaction)) {
-            Some(former) if !holder.may_replace(*former) => {
+        match self.0.get(&transaction) {
+            Some((former, _)) if !holder.may_replace(*former) => {
                 let text = "The transaction belongs to another token: continue it with the token that began it, or with \
                             one that has the same subject (sub) and at least the same rights";
                 Err(Failure::new(FailureKind::Forbidden, text))
             }
             former => Ok(former.is_some()),
         }
+    }
+
+    /// Evicts the stale entries, and then the oldest of the databases that have the most. So the transactions that one tenant
+    /// abandons do not end those of another.
+    fn evict_half(&mut self) -> Vec<Transaction> {
+        let mut newest_first =
+            Vec::from_iter(self.0.iter().map(|(name, (_, used))| (*name, *used)));
+        newest_first.sort_unstable_by_key(|(_, used)| Reverse(*used));
+        let (now, mut counts) = (Instant::now(), HashMap::<DatabaseId, usize>::new());
+        let mut ranked = Vec::from_iter(newest_first.into_iter().map(|(name, used)| {
+            let rank = counts.entry(name.0).or_default();
+            *rank += 1;
+            ((now - used >= STALE_AFTER, *rank), name)
+        }));
+        ranked.sort_by_key(|(order, _)| *order);
+        let evicted = Vec::from_iter(
+            ranked
+                .into_iter()
+                .skip(ENTRIES_MAX / 2)
+                .map(|(_, name)| name),
+        );
+        for name in &evicted {
+            self.0.remove(name);
+        }
+        evicted
     }
 }
 
@@ -123,7 +146,7 @@ mod tests {
         };
         let (mine, other) = (holder("mine"), holder("other"));
         let (owners, mut undone) = (Owners::default(), Vec::new());
-        for number in 1..=2 * GENERATION_MAX {
+        for number in 1..=ENTRIES_MAX {
             for number in [number, 0] {
                 let claimed = owners.claim(name(number), mine, |evicted| undone.push(evicted));
                 claimed.unwrap();
@@ -133,5 +156,25 @@ mod tests {
         assert_eq!(owners.check(name(1), other), Ok(false));
         assert!(!undone.contains(&name(0)));
         assert!(owners.check(name(0), other).is_err());
+    }
+
+    #[test]
+    fn transactions_that_one_database_abandons_evict_none_of_another() {
+        let name = |number: usize| RequestId::from_bytes((number as u128).to_be_bytes());
+        let quiet = (
+            "00000000-0000-4000-8000-000000000007".parse().unwrap(),
+            name(0),
+        );
+        let holder = Holder {
+            owner: Owner::of("mine"),
+            rights: Rights::ALL,
+        };
+        let owners = Owners::default();
+        let noisy = (0..2 * ENTRIES_MAX).map(|number| (DatabaseId::CATALOGUE, name(number)));
+        for transaction in std::iter::once(quiet).chain(noisy) {
+            let undo = |evicted| assert_ne!(evicted, quiet);
+            owners.claim(transaction, holder, undo).unwrap();
+        }
+        assert_eq!(owners.check(quiet, holder), Ok(true));
     }
 }

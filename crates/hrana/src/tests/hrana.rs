@@ -207,7 +207,10 @@ async fn a_transaction_that_was_taken_away_fails_until_its_client_ends_it() {
     let after = std::time::Duration::from_secs(5);
     server.node.script_steps([
         Ok(StepResult::Answer(answer(results(1)))),
-        Ok(StepResult::Ended(EndReason::Idle { after })),
+        Ok(StepResult::Ended(EndReason::Idle {
+            after,
+            blocked: None,
+        })),
     ]);
     let begin = json!([execute("BEGIN")]);
     let (_, begun) = go_on(&server, &Value::Null, &begin).await;

@@ -25,8 +25,8 @@
 //!
 //! If a transaction is lost before its first statement, the gateway begins it again.
 //!
-//! A Raft log purge and a restore wait for the write lock as a write does. The checkpoint that follows applying a commit need not
-//! wait, as the lock is free then. The engine ends the transaction if anything else changes the database.
+//! A restore, a move and a deletion wait for the write lock as a write does. A checkpoint runs beside the open transaction, so a purge
+//! of the Raft log does not wait, and the writes of other databases end no transaction.
 
 mod open_transactions;
 mod read_transactions;

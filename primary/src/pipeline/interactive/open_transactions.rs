@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidemark_protocol::LocalId;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::pipeline::handle::DatabaseHandle;
 
@@ -60,10 +61,8 @@ impl OpenTransactions {
             while !self.handles.lock().is_empty() {
                 tokio::time::sleep(CHECK_EVERY).await;
                 self.for_each(|handle| {
-                    let ended = handle
-                        .read_transactions
-                        .end_overdue(handle.database().position());
-                    handle.post(|writer| writer.write_lock().end_overdue(ended));
+                    let (now, ended) = (Instant::now(), handle.read_transactions.end_overdue());
+                    handle.post(move |writer| writer.write_lock().end_overdue(now, ended));
                 });
             }
         }

@@ -6,18 +6,18 @@
 //! - A database has at most [`READERS_MAX`] readers. A further transaction waits, within its deadline. A node refuses more readers
 //!   than its budget has.
 //! - A transaction that blocks others times out after 5 s without a statement, or 30 s in total. It blocks others if another
-//!   transaction is waiting for a reader, or if its old snapshot kept a checkpoint from finishing.
+//!   transaction is waiting for a reader, or if its old snapshot kept a checkpoint from copying a long WAL.
 //! - Other transactions end after 10 minutes without a statement, or when the node detects that their client has disconnected.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tidemark_engine::{Database, PinnedRead};
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Reservation};
-use tidemark_protocol::interactive::{EndReason, Mode};
+use tidemark_protocol::interactive::{Blocked, EndReason, Mode};
 use tidemark_protocol::{DatabaseId, Failure, Position, RequestId, Seq};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -40,8 +40,8 @@ pub(crate) struct ReadTransactions {
     permits: Arc<Semaphore>,
     /// The number of transactions that wait for a reader.
     waiting: AtomicUsize,
-    /// The last checkpoint could not be finished.
-    holds_up_checkpoint: AtomicBool,
+    /// The position of the last checkpoint, if older snapshots kept it from copying a long WAL.
+    held_up_at: Mutex<Option<Position>>,
 }
 
 #[derive(Debug)]
@@ -108,7 +108,7 @@ impl Default for ReadTransactions {
             next_serial: AtomicU64::new(0),
             permits: Arc::new(Semaphore::new(READERS_MAX)),
             waiting: AtomicUsize::new(0),
-            holds_up_checkpoint: AtomicBool::new(false),
+            held_up_at: Mutex::default(),
         }
     }
 }
@@ -173,23 +173,30 @@ impl ReadTransactions {
         drop(ended);
     }
 
-    /// Records whether a reader kept the last checkpoint from resetting the WAL.
-    pub(crate) fn note_checkpoint(&self, is_held_up: bool) {
-        self.holds_up_checkpoint
-            .store(is_held_up, Ordering::Relaxed);
+    /// Records the position of a checkpoint that older snapshots kept from copying a long WAL, or `None` for any other checkpoint.
+    pub(crate) fn note_checkpoint(&self, held_up_at: Option<Position>) {
+        *self.held_up_at.lock() = held_up_at;
     }
 
-    /// Ends the transactions that keep others waiting for too long, and returns the reasons. `newest` is the applied
-    /// position.
-    pub(crate) fn end_overdue(&self, newest: Option<Position>) -> Vec<(RequestId, EndReason)> {
+    /// Ends the transactions that keep others waiting for too long, and returns the reasons.
+    pub(crate) fn end_overdue(&self) -> Vec<(RequestId, EndReason)> {
         let has_waiters = self.waiting.load(Ordering::Relaxed) > 0;
-        let is_held_up = self.holds_up_checkpoint.load(Ordering::Relaxed);
+        let held_up_at = *self.held_up_at.lock();
         let judge = |entry: &Entry| {
             let reader = entry.idle.as_ref()?.reader.as_deref().map(Mutex::lock);
-            let is_blocking = reader.is_some_and(|reader| {
-                has_waiters || (is_held_up && reader.pinned.position() != newest)
+            let blocked = reader.and_then(|reader| {
+                let is_older = |at| {
+                    reader
+                        .pinned
+                        .position()
+                        .is_none_or(|read| !read.reached(&at))
+                };
+                let checkpoint = held_up_at
+                    .is_some_and(is_older)
+                    .then_some(Blocked::Checkpoint);
+                has_waiters.then_some(Blocked::Reader).or(checkpoint)
             });
-            overdue(entry.used, entry.since, is_blocking, 0)
+            overdue(entry.used.elapsed(), entry.since.elapsed(), blocked, 0)
         };
         let mut all = self.all.lock();
         let over: Vec<_> = all
@@ -198,10 +205,6 @@ impl ReadTransactions {
             .collect();
         let ended: Vec<_> = over.iter().map(|(name, _)| all.remove(name)).collect();
         drop(all);
-        if !ended.is_empty() {
-            // Clear the flag. The next checkpoint sets it again if readers still block it.
-            self.note_checkpoint(false);
-        }
         drop(ended);
         over
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tidemark_engine::{Control, ExecuteError};
 use tidemark_host::Deadline;
-use tidemark_protocol::interactive::{EndReason, Run};
+use tidemark_protocol::interactive::{Blocked, EndReason, Run};
 use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, ValueForm};
 use tidemark_protocol::{
     Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Statement, Term,
@@ -36,7 +36,7 @@ use crate::sabotage;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// The lower bound of the idle timeout, which shrinks after abandoned transactions. Allows a round trip around the world.
 const IDLE_MIN: Duration = Duration::from_millis(300);
-/// The idle timeout if no other client waits. An open transaction still blocks Raft log purges and keeps files open.
+/// The idle timeout if no other client waits. An open transaction still keeps memory and files.
 const UNCONTENDED_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a transaction may take while others wait.
 const DURATION_MAX: Duration = Duration::from_secs(30);
@@ -397,16 +397,19 @@ impl WriteLock<'_> {
     }
 
     /// Rolls back the holder if others have waited for too long. Also keeps the reasons of read transactions that `ended`.
-    pub(crate) fn end_overdue(&mut self, ended: Vec<(RequestId, EndReason)>) {
+    ///
+    /// `now` is the time when this job was queued. A step that waits behind it for a SQL thread does not count as idle time.
+    pub(crate) fn end_overdue(&mut self, now: Instant, ended: Vec<(RequestId, EndReason)>) {
         for (name, reason) in ended {
             self.writer.lock.note_ended(name, reason);
         }
         let Holder::Transaction(holder) = &self.writer.lock.holder else {
             return;
         };
-        let blocks_others = self.writer.lock.has_waiters();
+        let blocked = self.writer.lock.has_waiters().then_some(Blocked::Writer);
         let abandoned = self.writer.lock.abandoned;
-        let Some(reason) = overdue(holder.used, holder.since, blocks_others, abandoned) else {
+        let Some(reason) = overdue(now - holder.used, now - holder.since, blocked, abandoned)
+        else {
             return;
         };
         if matches!(reason, EndReason::Idle { .. }) {
@@ -497,25 +500,28 @@ impl WriteLock<'_> {
 
 /// Returns the reason if a transaction has timed out. `abandoned` counts the consecutive idle timeouts before it.
 pub(crate) fn overdue(
-    used: Instant,
-    since: Instant,
-    blocks_others: bool,
+    idle: Duration,
+    length: Duration,
+    blocked: Option<Blocked>,
     abandoned: u32,
 ) -> Option<EndReason> {
-    let (idle, length) = (used.elapsed(), since.elapsed());
-    let idle_max = if blocks_others {
+    let idle_max = if blocked.is_some() {
         let halved = IDLE_MAX / 2_u32.saturating_pow(abandoned.min(8));
         halved.max(IDLE_MIN)
     } else {
         UNCONTENDED_IDLE_MAX
     };
     if idle >= idle_max {
-        Some(EndReason::Idle { after: idle })
-    } else if blocks_others && length >= DURATION_MAX {
-        Some(EndReason::Long { after: length })
-    } else {
-        None
+        return Some(EndReason::Idle {
+            after: idle,
+            blocked,
+        });
     }
+    let blocked = blocked.filter(|_| length >= DURATION_MAX)?;
+    Some(EndReason::Long {
+        after: length,
+        blocked,
+    })
 }
 
 /// Fails with `SQLITE_BUSY_SNAPSHOT` if a transaction that is about to write has read a stale snapshot.

@@ -5,7 +5,7 @@
 //! 2. A SQL thread copies the frames to the database file and syncs it ([`tidemark_engine::Copier`]). Writes continue.
 //! 3. Frames that came meanwhile are copied in the same way, until at most [`REST_FRAMES`] are left.
 //! 4. The writer copies those itself, between two writes. The position is now durable without the Raft log, and the next apply starts
-//!    the WAL over. If a transaction holds the write lock, a purge waits for it as a write does.
+//!    the WAL over. An open transaction neither delays this nor notices it.
 //!
 //! If writes come faster than the disk copies them, the WAL grows by up to [`FRAMES_MAX`]. Step 4 then copies all that is
 //! left, and writes wait for it.
@@ -60,7 +60,7 @@ impl Writer {
     /// Starts a checkpoint after an apply, if the WAL has grown enough (step 1).
     pub(super) fn checkpoint_if_due(&mut self) {
         let is_due = self.frames_since_last() >= DUE_FRAMES;
-        if is_due && !self.checkpoints.copying && !self.owner.is_interactive() {
+        if is_due && !self.checkpoints.copying {
             fail::fail_point!("primary::before_checkpoint");
             self.continue_copy();
         }
@@ -198,13 +198,6 @@ impl Writer {
     fn copy_rest(&mut self) {
         if self.checkpoints.reply_to.is_empty() {
             self.checkpoint();
-        } else if self.owner.is_interactive() && self.owner.position() != Some(self.owner.durable())
-        {
-            self.write_lock().when_free(|writer| {
-                if !writer.checkpoints.copying {
-                    writer.finish_persist();
-                }
-            });
         } else {
             self.finish_persist();
         }
@@ -220,7 +213,7 @@ impl Writer {
     }
 
     fn checkpoint(&mut self) {
-        if self.replaced || self.deleted || self.owner.is_interactive() {
+        if self.replaced || self.deleted {
             return;
         }
         let frames = self.owner.wal_frames();
@@ -240,11 +233,15 @@ impl Writer {
         }
     }
 
-    /// Records whether read transactions blocked the checkpoint, so that they can be timed out.
+    /// Records whether read transactions make the WAL grow long, so that they can be timed out. Merely blocking a checkpoint is no
+    /// reason for that, because the writes of other databases cause one with each purge of the Raft log.
     fn note_readers(&self, report: &CheckpointReport) {
         if let Some(handle) = self.handle.upgrade() {
-            let is_held_up = report.busy || report.durable.is_none();
-            handle.read_transactions.note_checkpoint(is_held_up);
+            let is_blocked = report.busy || report.durable.is_none();
+            let is_long = report.wal_frames - report.backfilled >= DUE_FRAMES
+                || report.wal_frames >= FRAMES_MAX;
+            let held_up_at = self.owner.position().filter(|_| is_blocked && is_long);
+            handle.read_transactions.note_checkpoint(held_up_at);
         }
     }
 
@@ -254,8 +251,7 @@ impl Writer {
             return Ok(self.owner.durable());
         }
         // Reset even a WAL that is fully copied, or the next open would read all of it.
-        let has_wal = self.owner.wal_frames() > 0 && !self.owner.is_interactive();
-        if has_wal || self.owner.position() != Some(self.owner.durable()) {
+        if self.owner.wal_frames() > 0 || self.owner.position() != Some(self.owner.durable()) {
             // Truncate only an idle or oversized WAL: that takes some milliseconds, and a busy database needs the space again at once.
             let mode = if self.in_flight.is_empty() || self.checkpoints.longest > FRAMES_MAX {
                 self.checkpoints.longest = 0;

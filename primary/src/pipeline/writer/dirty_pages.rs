@@ -33,9 +33,8 @@ impl Writer {
         }
     }
 
-    /// Writes the dirty pages, unless an interactive transaction uses the connection.
     pub(super) fn write_dirty_pages(&mut self) {
-        if self.replaced || self.deleted || self.owner.is_interactive() {
+        if self.replaced || self.deleted {
             return;
         }
         if let Err(error) = self.owner.write_dirty_pages() {

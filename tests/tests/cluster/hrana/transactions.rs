@@ -7,6 +7,7 @@ use tidemark_deploy::Link;
 use tidemark_tests::{Cell, Layout, Node, Point, wait};
 
 use super::wire::{execute, pipeline, post, value, with_shop};
+use crate::node_program;
 
 /// A stream: each request is answered with the baton for the next.
 struct Stream(Value);
@@ -105,6 +106,60 @@ async fn describing_a_write_begins_no_snapshot() {
         let committed = stream.ask(node, &["COMMIT"]).await;
         assert_eq!(committed["results"][0]["type"], "ok", "{committed}");
     }
+}
+
+/// Each purge of the log makes every database durable. That is no reason to end a transaction, but its own database's writes are.
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_transactions_outlast_the_writes_of_another_database() {
+    let layout = Layout {
+        voters: 1,
+        replicas: 0,
+        relays: false,
+    };
+    let cell = Cell::with_flags(node_program(), layout, &["--checkpoint-every=4MiB"]).await;
+    let (node, api) = (&cell.voters[0], cell.voters[0].api());
+    let ask = async |database: &str, baton: &Value, statements: &[&str]| {
+        let requests = Vec::from_iter(statements.iter().map(|sql| execute(sql)));
+        let body = json!({ "baton": baton, "requests": requests });
+        post(node, &format!("/db/{database}/v3/pipeline"), &[], &body)
+            .await
+            .json
+    };
+    let (insert, count) = ("INSERT INTO t VALUES (1)", "SELECT count(*) FROM t");
+    for database in ["writing", "reading", "noisy"] {
+        api.create(database).await;
+        api.query(database, "CREATE TABLE t (a)").ok().await;
+    }
+    let reading = ask("reading", &Value::Null, &["BEGIN", count]).await;
+    let in_the_way = ask("noisy", &Value::Null, &["BEGIN", count]).await;
+    // After so many writes, a database keeps dirty pages.
+    for database in ["reading", "writing"].repeat(20) {
+        api.query(database, insert).ok().await;
+    }
+    let writing = ask("writing", &Value::Null, &["BEGIN IMMEDIATE", insert]).await;
+
+    let large = "INSERT INTO t VALUES (zeroblob(20000000))";
+    api.query("noisy", large).ok().await;
+    wait::soon("the log is purged", async || {
+        let purged = api.metric("tidemark_log_purged_index").await.ok()??;
+        (purged > 40.0).then_some(())
+    })
+    .await;
+    // A transaction that keeps something waiting may be idle for 5 s.
+    tokio::time::sleep(Duration::from_millis(5500)).await;
+
+    for (database, begun, rows) in [("reading", reading, "0"), ("writing", writing, "21")] {
+        let ended = ask(database, &begun["baton"], &[count, "COMMIT"]).await;
+        assert_eq!(value(&ended, 0), rows);
+        assert_eq!(ended["results"][1]["type"], "ok", "{ended}");
+    }
+    let ended = ask("noisy", &in_the_way["baton"], &[count]).await;
+    let error = &ended["results"][0]["error"];
+    assert_eq!(error["code"], "TRANSACTION_TIMEOUT", "{ended}");
+    assert!(
+        error.to_string().contains("kept the WAL of its database"),
+        "{error}"
+    );
 }
 
 /// Abandoned transactions together delay other writers by only the documented time, and their clients get an error.

@@ -97,7 +97,7 @@ impl World {
     }
 
     fn overdue(&self) -> Vec<RequestId> {
-        let over = self.reading.end_overdue(self.database.position());
+        let over = self.reading.end_overdue();
         over.into_iter().map(|(name, _)| name).collect()
     }
 }
@@ -134,14 +134,14 @@ async fn idle_transactions_lose_their_readers_if_another_waits() {
     assert!(!world.open.has(world.database.id()));
 }
 
-/// The WAL must start over at some point, so that the log can be purged.
+/// The WAL must start over at some point, or it fills the disk.
 #[tokio::test(start_paused = true)]
 async fn only_a_transaction_on_an_old_snapshot_ends_for_a_checkpoint() {
     let mut world = World::new();
     world.read(1, Duration::ZERO).await.unwrap();
     world.commit("INSERT INTO t VALUES(1)");
     world.read(2, Duration::ZERO).await.unwrap();
-    world.reading.note_checkpoint(true);
+    world.reading.note_checkpoint(world.database.position());
     assert_eq!(world.overdue(), []);
     for _ in 0..7 {
         advance(Duration::from_millis(4900)).await;
@@ -157,16 +157,16 @@ async fn only_a_transaction_on_an_old_snapshot_ends_for_a_checkpoint() {
 }
 
 /// The idle timeout is how long an abandoned transaction can block other clients.
-#[tokio::test(start_paused = true)]
-async fn idle_time_is_five_seconds_and_halves_with_each_forgotten_transaction() {
+#[test]
+fn idle_time_is_five_seconds_and_halves_with_each_forgotten_transaction() {
     for (forgotten, idle_ms) in [(0, 5000), (1, 2500), (2, 1250), (20, 300)] {
-        let used = Instant::now();
-        let is_over =
-            |keeps_waiting| super::overdue(used, used, keeps_waiting, forgotten).is_some();
-        advance(Duration::from_millis(idle_ms - 1)).await;
-        assert!(!is_over(true), "after {forgotten} others");
-        advance(Duration::from_millis(1)).await;
-        assert!(is_over(true), "after {forgotten} others");
-        assert!(!is_over(false), "nobody waits");
+        let is_over = |idle_ms, blocked| {
+            let idle = Duration::from_millis(idle_ms);
+            super::overdue(idle, idle, blocked, forgotten).is_some()
+        };
+        let writer = Some(Blocked::Writer);
+        assert!(!is_over(idle_ms - 1, writer), "after {forgotten} others");
+        assert!(is_over(idle_ms, writer), "after {forgotten} others");
+        assert!(!is_over(idle_ms, None), "nobody waits");
     }
 }
