@@ -9,7 +9,9 @@ mod commands;
 mod corrupt;
 mod data;
 mod examiner;
+mod fifth_client;
 mod fourth_client;
+mod protected;
 mod second_client;
 mod tenants;
 mod third_client;
@@ -31,8 +33,10 @@ const SECOND: &str = "c6b0eee";
 const THIRD: &str = "109fcffe";
 /// The directory of 0.3.0.
 const FOURTH: &str = "ee516988";
+/// The directory of 0.4.0.
+const FIFTH: &str = "b5958142";
 /// The releases, oldest first.
-const RELEASES: [&str; 4] = [FIRST, SECOND, THIRD, FOURTH];
+const RELEASES: [&str; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 /// The secret that the kept nodes were started with.
 const SECRET: &str = "secret-of-the-fixture";
 /// With the default of 30 days, a node would rightly forget the kept past.

@@ -65,7 +65,7 @@ fn untouched_files_are_read(root: &Path, answers: &Value) {
 /// Starts the voter and the replica.
 async fn start(root: &Path) -> [Node; 2] {
     let file = |flag: &str, name: &str| format!("--{flag}={}/{name}", root.display());
-    let [.., of_voter, of_replica] = STORED_ADDRESSES;
+    let [_, _, of_voter, of_replica, ..] = STORED_ADDRESSES;
     let words = ["primary", "--history", HISTORY, "--backup", &backup(root)];
     let mut voter = kept_node(root, "voter", &words);
     voter.add_arguments([
