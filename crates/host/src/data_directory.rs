@@ -36,6 +36,9 @@ pub const SET_ASIDE: &str = "set-aside";
 /// The file in an archive that identifies which incarnation of a data directory writes to it.
 pub const OWNER: &str = "owner";
 
+/// The file that says whether a voter has encrypted its backup.
+pub const BACKUP_ENCRYPTION: &str = "backup-encryption";
+
 /// Whether a node creates files called `name` in `folder` of its data directory (empty for the top level). In-place encryption
 /// refuses a directory with any other file.
 pub fn is_node_file(folder: &str, name: &str) -> bool {
@@ -55,7 +58,7 @@ pub fn is_node_file(folder: &str, name: &str) -> bool {
                 IDENTITY, LOCK, LISTEN, DATABASES, LOG, APPLIED, MANIFEST, ARCHIVE, CLOCK, RESERVE,
                 SPOOL, SET_ASIDE,
             ];
-            shared.contains(&name) || is_among(OTHERS)
+            shared.contains(&name) || name == BACKUP_ENCRYPTION || is_among(OTHERS)
         }
         ARCHIVE => begins_with_id || is_among(OF_HISTORY),
         DATABASES => begins_with_id,

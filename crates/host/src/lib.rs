@@ -17,6 +17,7 @@
 //! | a file that stays open | [`budget::CachedFile`] |
 //! | what each database costs right now | [`Meter`] |
 //! | metrics that are read at a scrape | [`Scrape`] |
+//! | a message about a file or a setting that may hold a secret | [`redact`] |
 //! | what only Linux has | [`os`] |
 
 mod address;
@@ -36,6 +37,7 @@ mod meter;
 mod metrics;
 pub mod os;
 mod processor;
+pub mod redact;
 mod steady_clock;
 mod strand;
 mod system;
