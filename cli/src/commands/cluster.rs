@@ -93,14 +93,7 @@ fn validity(text: &str) -> Result<Duration, String> {
 }
 
 fn backup_url(text: &str) -> Result<String, String> {
-    let has_place = |start| {
-        text.strip_prefix(start)
-            .is_some_and(|rest: &str| !rest.is_empty())
-    };
-    match ["s3://", "file:///"].into_iter().any(has_place) {
-        true => Ok(text.to_owned()),
-        false => Err("expected s3://BUCKET/PREFIX or file:///FOLDER".to_owned()),
-    }
+    tidemark_server::config::check_backup_url(text).map(|()| text.to_owned())
 }
 
 /// Parses a host name or an IP address without a port.

@@ -19,12 +19,17 @@ use crate::files::{self, SEGMENT};
 const MAGIC: &[u8; 6] = b"TMHN\x01\0";
 const HEADER_BYTES: usize = 20;
 const ENTRY_BYTES: usize = 28;
+/// The flags of a record. A reader ignores those that it does not know.
+const WHOLE: u16 = 1;
+const CONFIRMED: u16 = 2;
 
 /// The last position of each database's history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ends {
     /// The last time at which the histories had the newest state of every database, in milliseconds since 1970, or zero.
     pub complete_ms: u64,
+    /// Whether the voter has checked that it had all that its cell had committed by `complete_ms`. Releases before 0.5.0 did not.
+    pub is_confirmed: bool,
     /// Whether `positions` lists every history that has a write, rather than only some.
     pub is_whole: bool,
     /// The last position of each history. In a record of changes, sequence number 0 means that the history has expired.
@@ -45,7 +50,7 @@ impl Ends {
     /// Encodes the list as one record.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = MAGIC.to_vec();
-        to.put_u16_le(self.is_whole.into());
+        to.put_u16_le(WHOLE * u16::from(self.is_whole) + CONFIRMED * u16::from(self.is_confirmed));
         to.put_u64_le(self.complete_ms);
         let count = self.positions.len().try_into();
         to.put_u32_le(count.expect("each database has a folder"));
@@ -71,7 +76,7 @@ impl Ends {
 
     /// Applies a later record.
     pub fn apply(&mut self, later: Self) {
-        self.complete_ms = later.complete_ms;
+        (self.complete_ms, self.is_confirmed) = (later.complete_ms, later.is_confirmed);
         if later.is_whole {
             self.is_whole = true;
             self.positions.clear();
@@ -103,7 +108,8 @@ impl Ends {
         });
         Ok(Self {
             complete_ms,
-            is_whole: flags & 1 != 0,
+            is_confirmed: flags & CONFIRMED != 0,
+            is_whole: flags & WHOLE != 0,
             positions: entries.collect(),
         })
     }
@@ -121,6 +127,7 @@ mod tests {
         let entry = |&(id, seq)| (LocalId::from_bytes([id; 16]), (Epoch(7), Seq(seq)));
         Ends {
             complete_ms,
+            is_confirmed: false,
             is_whole,
             positions: ends.iter().map(entry).collect(),
         }

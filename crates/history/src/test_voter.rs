@@ -21,7 +21,7 @@ use tidemark_protocol::{
     Failure, Incarnation, LocalId, PageNo, Position, Seq, Statement, Transaction,
 };
 
-use crate::{Archive, ArchiveConfig, Databases, PastPages};
+use crate::{Archive, ArchiveConfig, Databases, LogProgress, PastPages};
 
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -95,8 +95,12 @@ impl Voter {
             jurisdictions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
         };
+        let voter = Arc::new(voter);
+        voter
+            .archive
+            .date_by(&(voter.clone() as Arc<dyn Databases>));
         voter.write(&voter.open(LocalId::CATALOGUE), TABLE).await;
-        Arc::new(voter)
+        voter
     }
 
     pub(crate) async fn create(&self, jurisdiction: Option<&str>) -> Arc<TestDatabase> {
@@ -233,8 +237,13 @@ impl Databases for Voter {
         Some(self.databases.lock().get(&database)?.clone())
     }
 
-    fn is_current(&self) -> bool {
-        !self.is_cut_off.load(Ordering::Relaxed)
+    fn log_progress(&self) -> Option<LogProgress> {
+        let progress = LogProgress {
+            committed: 0,
+            age: Duration::ZERO,
+            applied: 0,
+        };
+        (!self.is_cut_off.load(Ordering::Relaxed)).then_some(progress)
     }
 
     async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {

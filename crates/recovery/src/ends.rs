@@ -29,28 +29,47 @@ impl Source {
     pub(super) fn ends_ms(&self) -> Option<u64> {
         Some(self.ends.complete_ms).filter(|ms| self.ends.is_whole && *ms > 0)
     }
+
+    /// Whether that record speaks for this database. The store of a jurisdiction has no catalogue, and lists only its own databases.
+    pub(super) fn ends_cover(&self, database: LocalId) -> bool {
+        let is_listed = |it| self.ends.positions.contains_key(&it);
+        is_listed(LocalId::CATALOGUE) || is_listed(database)
+    }
 }
 
 impl SourceSet<'_> {
-    /// Returns the report's caveat that lost writes may go undetected. `None` if a Raft log or the target time rules that out.
-    pub(crate) fn detection_caveat(&self, goal: Goal) -> Option<String> {
+    /// Returns the report's caveat that lost writes to these databases may go undetected. `None` if a Raft log or the target time
+    /// rules that out. The catalogue stands for all databases.
+    pub(crate) fn detection_caveat(&self, goal: Goal, databases: &[LocalId]) -> Option<String> {
         let current = self.sources.iter().filter(|it| !self.is_earlier(it));
         if current.clone().any(|it| it.log.is_some()) {
             return None;
         }
-        let Some(known_ms) = current.filter_map(|it| it.ends_ms()).max() else {
+        let date_of = |database: &LocalId| {
+            let dated = current.clone().filter(|it| it.ends_cover(*database));
+            let dates = dated.filter_map(|it| Some((it.ends_ms()?, it.ends.is_confirmed)));
+            dates.max()
+        };
+        let Some((known_ms, is_confirmed)) = databases.iter().map(date_of).min().flatten() else {
             return Some(
                 "no source records how far its databases went, so missing last writes or a missing folder would not show. \
-                 A voter begins to record that some minutes after it has joined, and after a gap in its history. Releases before 0.3.0 never record it"
+                 A voter records that once it has caught up with its cell and its history has every database, and a backup once all of \
+                 that is uploaded. Releases before 0.3.0 never record it"
                     .to_owned(),
             );
         };
         if matches!(goal, Goal::Time(time_ms) if time_ms <= known_ms) {
             return None;
         }
+        let doubt = match is_confirmed {
+            true => "",
+            false => {
+                ". A release before 0.5.0 wrote that time, which is too late if its voter was behind its cell then"
+            }
+        };
         let age = Duration::from_secs(SystemClock.unix_ms().saturating_sub(known_ms) / 1000);
         Some(format!(
-            "the sources last recorded how far their databases went at {} ({} ago). Writes after that time would not show as missing",
+            "the sources last recorded how far their databases went at {} ({} ago). Writes after that time would not show as missing{doubt}",
             tidemark_host::timestamp(known_ms),
             humantime::format_duration(age)
         ))

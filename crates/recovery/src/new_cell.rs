@@ -340,7 +340,7 @@ fn find_all(
             "PAST LOST: the history of {name} is missing or damaged. No present state depends on it"
         )?;
     }
-    let limit = remains.detection_caveat(goal);
+    let limit = remains.detection_caveat(goal, &[LocalId::CATALOGUE]);
     limit
         .iter()
         .try_for_each(|limit| writeln!(out, "{limit}"))?;
@@ -359,10 +359,8 @@ fn find_all(
              also names the databases that were created, moved or deleted after these states"
         )?;
     }
-    let is_known = remains
-        .sources
-        .iter()
-        .any(|it| !remains.is_earlier(it) && it.ends_ms().is_some());
+    let mut dated = remains.sources.iter().filter(|it| it.ends_ms().is_some());
+    let is_known = dated.any(|it| !remains.is_earlier(it) && it.ends_cover(LocalId::CATALOGUE));
     let verdict = match (lacking.is_empty(), limit, is_known) {
         (false, ..) => format!(
             "lacks writes to {}, or may, and has the rest",

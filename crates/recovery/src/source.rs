@@ -16,7 +16,7 @@ use tidemark_engine::Stored;
 use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
 use tidemark_history::history_is_whole;
 use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
-use tidemark_host::{DiskPath, if_exists};
+use tidemark_host::{DiskPath, if_exists, redact};
 use tidemark_primary::restore_is_unfinished;
 use tidemark_protocol::{CatalogueEntry, Epoch, LocalId, Position};
 use tidemark_server::config::JurisdictionStore;
@@ -203,11 +203,12 @@ impl Source {
             options.backup_key.as_deref(),
             options.tls_ca.as_deref(),
         )?;
+        store.mistakes().for_each(|it| workspace.note(it));
         let found = Handle::current().block_on(Download::all(&store, &workspace.new_path()))?;
         let is_readable = found.iter().any(|backup| backup.fetch.is_ok());
         let mut sources = Vec::new();
         for FoundBackup { name, epoch, fetch } in found {
-            let name = url.join(name).display().to_string();
+            let name = redact::secrets(&url.join(name).to_string_lossy());
             let mut source = Self {
                 name: name.trim_end_matches('/').to_owned(),
                 ..Self::default()

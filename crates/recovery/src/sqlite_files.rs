@@ -51,6 +51,7 @@ fn write_each(
     let catalogue = catalogue.as_ref();
     let moves = Moves::read(remains).context("read the catalogue's record of moves")?;
     let mut checked = IntegrityReport::default();
+    let mut written = Vec::new();
     for name in databases {
         let path = data.join(format!("{name}.db"));
         ensure!(!path.exists(), "'{}' is there already", path.display());
@@ -113,6 +114,7 @@ fn write_each(
         draft
             .rename_durably(&path)
             .with_context(|| format!("write '{}'", path.display()))?;
+        written.push(found.evidence.database);
         writeln!(out, "{}: {}", path.display(), found.proved)?;
         for loss in losses {
             writeln!(out, "{name}: MISSING: {loss}")?;
@@ -126,7 +128,10 @@ fn write_each(
         out.note(format_args!("warning: {summary}"));
     }
     let is_exact = matches!(at, Some(Moment::Bookmark(_) | Moment::Short(_)));
-    if let Some(limit) = remains.detection_caveat(goal).filter(|_| !is_exact) {
+    if let Some(limit) = remains
+        .detection_caveat(goal, &written)
+        .filter(|_| !is_exact)
+    {
         out.note(format_args!("note: {limit}"));
     }
     Ok(())

@@ -25,6 +25,8 @@ use tidemark_protocol::render::AnswerBounds;
 use tidemark_replication::DatabaseConfig;
 use tidemark_watch::{ChangesConfig, QueriesConfig};
 
+pub use tidemark_history::backup::check_url as check_backup_url;
+
 pub use self::choices::{
     Copies, LogFormat, NodeCertificates, PlainHttp, SqlLimits, StreamCompression,
 };

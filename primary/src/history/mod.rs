@@ -16,7 +16,7 @@ use tidemark_catalogue::moves::{self, RowState};
 use tidemark_cells::Voter as _;
 use tidemark_consensus::{LogIndex, MemberStatus};
 use tidemark_engine::{Database, OpenDatabase};
-use tidemark_history::{Archive, ArchiveConfig, Databases, Peer, backup};
+use tidemark_history::{Archive, ArchiveConfig, Databases, LogProgress, Peer, backup};
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::placement::CellId;
@@ -193,10 +193,23 @@ impl Databases for PastStates {
         }
     }
 
-    fn is_current(&self) -> bool {
+    fn log_progress(&self) -> Option<LogProgress> {
+        // No other voter commits anything while this one serves.
+        let age = match self.tracker.serves_with_quorum() {
+            true => Duration::ZERO,
+            false => self.tracker.contact.time_since_contact(),
+        };
         let now = self.consensus.metrics();
-        let has_contact = !self.tracker.contact.election_wait().is_zero();
-        has_contact && now.cell_committed.is_some() && now.applied >= now.cell_committed
+        Some(LogProgress {
+            committed: now.cell_committed?.0,
+            age,
+            applied: now.applied?.0,
+        })
+    }
+
+    fn has_damaged_copy(&self) -> bool {
+        let (open, _) = self.databases.open_and_closed();
+        open.iter().any(|handle| handle.is_damaged())
     }
 
     async fn cell(&self) -> Option<CellId> {

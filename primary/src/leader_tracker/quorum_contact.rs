@@ -97,7 +97,7 @@ impl QuorumContact {
         (ELECTED_AFTER * timeouts_factor()).saturating_sub(self.time_since_contact())
     }
 
-    fn time_since_contact(&self) -> Duration {
+    pub(crate) fn time_since_contact(&self) -> Duration {
         let last = Duration::from_micros(self.last_us.load(Ordering::Relaxed));
         self.begun.elapsed().saturating_sub(last)
     }

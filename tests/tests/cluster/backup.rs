@@ -1,5 +1,6 @@
-//! What the backup has after a clean stop.
+//! What the backup has after a clean stop, and which keys and addresses a voter accepts.
 
+use std::path::Path;
 use std::process::Command;
 
 use tidemark_host::{SystemClock, timestamp};
@@ -34,4 +35,107 @@ async fn backup_has_the_last_write_and_the_time_of_a_clean_stop() {
     let (_, dated) = report.split_once("databases went at ").expect(&report);
     let dated = dated.split(' ').next().expect(&report);
     assert!(dated >= stopped.as_str(), "stopped at {stopped}: {report}");
+}
+
+fn voter(home: &Path, store: &str) -> Node {
+    let words = ["primary", "--backup", store].map(str::to_owned);
+    Node::new(
+        "voter",
+        node_program().as_ref(),
+        &home.join("voter"),
+        words.into(),
+    )
+}
+
+/// Runs a voter until it stops cleanly, which completes its backup.
+async fn back_up(mut voter: Node) {
+    voter.start();
+    voter.ready().await;
+    voter.stop().await;
+}
+
+/// Returns the log of a voter that must refuse to start.
+async fn refusal(mut voter: Node) -> String {
+    voter.start();
+    let ended = wait::soon("the voter ends", async || voter.ended()).await;
+    assert!(!ended.success(), "{}", voter.log());
+    voter.log()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_remembers_its_key_until_the_operator_gives_it_up() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (home, key) = (home.path(), home.path().join("backup.key"));
+    let store = home.join("store");
+    let url = format!("file://{}", store.display());
+    std::fs::write(&key, "7".repeat(64)).expect("write a key");
+    let mut with_key = voter(home, &url);
+    with_key.add_arguments([format!("--backup-key={}", key.display())]);
+    let data = with_key.data();
+    back_up(with_key).await;
+    std::fs::remove_dir_all(&store).expect("empty the store");
+    for url in [url.clone(), format!("{url}-other")] {
+        let log = refusal(voter(home, &url)).await;
+        assert!(log.contains("has encrypted its backup with key"), "{log}");
+    }
+
+    // Version 0.4.0 kept no record. Its voter runs, but uploads nothing.
+    std::fs::remove_file(data.join("backup-encryption")).expect("remove a file");
+    let name = std::fs::read_to_string(data.join("archive/copy")).expect("a name");
+    let mut upgraded = voter(home, &url);
+    upgraded.start();
+    wait::soon("the backup stops", async || {
+        upgraded
+            .log()
+            .contains("does not show that it was unencrypted")
+            .then_some(())
+    })
+    .await;
+    upgraded.stop().await;
+    assert!(!store.join(name.trim()).join("files").exists());
+
+    for file in ["backup-encryption", "archive/copy"] {
+        std::fs::remove_file(data.join(file)).expect("remove a file");
+    }
+    back_up(voter(home, &url)).await;
+    let name = std::fs::read_to_string(data.join("archive/copy")).expect("a name");
+    assert!(store.join(name.trim()).join("complete").exists());
+
+    // The store shows that a voter of version 0.4.0 had no key.
+    std::fs::remove_file(data.join("backup-encryption")).expect("remove a file");
+    back_up(voter(home, &url)).await;
+    let record = std::fs::read_to_string(data.join("backup-encryption"));
+    assert_eq!(record.expect("a record"), "none\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_in_the_address_stop_a_new_backup_and_not_an_existing_one() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let plain = format!("file://{}", home.join("store").display());
+    let url = format!("{plain}?region=auto&secret=sesame");
+    let is_explained = |text: &str| text.contains("AWS_ENDPOINT_URL") && !text.contains("sesame");
+    let log = refusal(voter(home, &url)).await;
+    assert!(is_explained(&log), "{log}");
+    back_up(voter(home, &plain)).await;
+    refusal(voter(home, &url)).await;
+
+    // Version 0.4.0 has used this address.
+    let mut existing = voter(home, &url);
+    let stores = existing.data().join("archive/copy-places");
+    std::fs::write(stores, format!("'{url}'\n")).expect("write a file");
+    existing.start();
+    existing.ready().await;
+    existing.api().create("shop").await;
+    existing.stop().await;
+    let log = existing.log();
+    assert!(
+        log.contains("the backup goes on") && is_explained(&log),
+        "{log}"
+    );
+    let mut recover = Command::new(node_program());
+    let ran = program::run(recover.args(["recover", &url]), wait::SOON).await;
+    let ran = ran.expect("run the program");
+    assert!(ran.success() && ran.out.contains("shop: "), "{ran:?}");
+    assert!(is_explained(&format!("{ran:?}")), "{ran:?}");
 }

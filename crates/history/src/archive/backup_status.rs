@@ -8,6 +8,7 @@ use std::io;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tidemark_host::{DiskPath, if_exists, redact};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,9 @@ const FAILED_FILE: &str = "copy-unproved";
 
 /// This file holds a time up to which everything was uploaded, in seconds since 1970.
 const UPLOADED_UNTIL_FILE: &str = "copy-until";
+
+/// The time of a backup that is not complete up to any time. Zero would say that there is no backup, and raise no alert.
+const NEVER_COMPLETE: i64 = 1;
 
 /// The state of the backup.
 #[derive(Debug, Default)]
@@ -122,7 +126,7 @@ fn seconds(ms: u64) -> i64 {
 impl Archive {
     /// Returns the random name under which this archive folder is backed up, creating it on first use.
     pub async fn backup_name(&self) -> Result<String, HistoryError> {
-        let path = self.root.join(NAME_FILE);
+        let path = self.backup_name_file();
         let new = format!("{:032x}", u128::from_be_bytes(self.random_bytes()));
         let name = self.on_thread(move || match path.read_to_string() {
             Ok(name) => Ok(name.trim().to_owned()),
@@ -137,16 +141,16 @@ impl Archive {
         Ok(name.await??)
     }
 
-    /// Whether this node has started with these stores before. Call it at the start.
-    pub(crate) fn has_used_stores(&self, stores: &str) -> io::Result<bool> {
-        match self.root.join(STORES_FILE).read() {
-            Ok(noted) => Ok(noted == stores.as_bytes()),
-            // Version 0.1.0 did not record the stores, so check whether a backup name exists.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.root.join(NAME_FILE).try_exists()
-            }
-            Err(error) => Err(error),
-        }
+    /// Returns the file that has the name of the backup. It exists once a backup has begun.
+    pub(crate) fn backup_name_file(&self) -> DiskPath {
+        self.root.join(NAME_FILE)
+    }
+
+    /// Returns the stores of the last start, if they were recorded. Call it at the start.
+    pub(crate) fn last_stores(&self) -> io::Result<Option<String>> {
+        let noted = if_exists(self.root.join(STORES_FILE).read())?;
+        // Earlier releases recorded the secrets in an address too.
+        Ok(noted.map(|noted| redact::secrets(&String::from_utf8_lossy(&noted))))
     }
 
     /// Records that this node starts with these stores.
@@ -154,21 +158,32 @@ impl Archive {
         self.root.join(STORES_FILE).replace(stores.as_bytes())
     }
 
-    /// Loads the time up to which the backup was complete before this start. A new backup starts at `now_ms`.
-    pub(crate) async fn load_upload_progress(&self, now_ms: u64) -> Result<(), HistoryError> {
+    /// Loads the time up to which the backup was complete before this start.
+    pub(crate) async fn load_upload_progress(&self) -> Result<(), HistoryError> {
         let path = self.root.join(UPLOADED_UNTIL_FILE);
         let noted = self.on_thread(move || path.read_to_string().ok()?.trim().parse().ok());
-        let Some(until) = noted.await? else {
-            return self.save_upload_progress(now_ms).await;
-        };
-        self.backup.until.set(seconds(now_ms).min(until));
+        let until = noted.await?.unwrap_or(NEVER_COMPLETE);
+        self.backup.until.set(until.min(seconds(self.now_ms())));
         Ok(())
     }
 
-    /// Records the time up to which everything is uploaded. It is persisted once a minute, so that a restart does not make a stalled
+    /// Records that the backup is not complete up to any time, because it is new or a store has lost it.
+    pub(crate) async fn reset_upload_progress(&self) -> Result<(), HistoryError> {
+        self.backup.until.set(NEVER_COMPLETE);
+        let path = self.root.join(UPLOADED_UNTIL_FILE);
+        if let Err(error) = self.on_thread(move || remove_if_present(&path)).await? {
+            tracing::warn!(%error, "cannot note that the backup begins anew");
+        }
+        Ok(())
+    }
+
+    /// Records a time up to which everything is uploaded. It is persisted once a minute, so that a restart does not make a stalled
     /// backup look current.
-    pub(crate) async fn save_upload_progress(&self, now_ms: u64) -> Result<(), HistoryError> {
-        let (until, path) = (seconds(now_ms), self.root.join(UPLOADED_UNTIL_FILE));
+    pub(crate) async fn save_upload_progress(&self, complete_ms: u64) -> Result<(), HistoryError> {
+        // Just after a start, the history may know only an earlier time than the one that was loaded.
+        let until = seconds(complete_ms).max(self.backup.until.get());
+        let until = until.min(seconds(self.now_ms()));
+        let path = self.root.join(UPLOADED_UNTIL_FILE);
         if self.backup.until.set(until) / 60 != until / 60 {
             // Ignore a write error: the backup only looks older than it is after the next start.
             let write = move || path.replace(format!("{until}\n").as_bytes());

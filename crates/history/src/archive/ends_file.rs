@@ -34,6 +34,10 @@ impl EndsFile {
         let mut unknown = folders(root)?;
         unknown.retain(|database| !is_sound || !ends.positions.contains_key(database));
         ends.is_whole = true;
+        if !ends.is_confirmed {
+            // Later records must not repeat an earlier release's time as a confirmed one.
+            ends.complete_ms = 0;
+        }
         let file = Self {
             path,
             ends,
@@ -49,6 +53,7 @@ impl EndsFile {
         let (mut file, unknown) = Self::open(root)?;
         let mut changes = Ends {
             complete_ms: now_ms,
+            is_confirmed: true,
             ..Ends::default()
         };
         for database in unknown {
@@ -64,7 +69,7 @@ impl EndsFile {
 
     /// Records changes. If the write fails, the next update writes them too.
     pub(super) fn update(&mut self, changes: Ends) -> io::Result<()> {
-        let (record, count) = (changes.encode(), changes.positions.len());
+        let (record, count) = (changes.encode(), changes.positions.len().max(1));
         self.ends.apply(changes);
         let most = APPENDED_MIN.max(self.ends.positions.len());
         match self.appended.take().filter(|before| before + count <= most) {

@@ -34,8 +34,9 @@ impl Archive {
         &self,
         all: bool,
     ) -> Result<(SyncedFiles, Ends), HistoryError> {
-        let taken = self.on_writer(move |writer| writer.take_synced(all)).await;
-        taken.map_err(|_| HistoryError::Stopped)
+        let applied_ms = self.applied_ms();
+        let taken = self.on_writer(move |writer| writer.take_synced(all, applied_ms));
+        taken.await.map_err(|_| HistoryError::Stopped)
     }
 
     /// Counts a removal, so that a running restore test can detect that files or objects were removed under it.

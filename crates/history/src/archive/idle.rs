@@ -1,26 +1,48 @@
 //! Starts the history of idle databases, so that they too can be recovered if every node is lost.
 //!
 //! A history normally starts at a database's next write. An idle database that predates the archive, or was installed from a peer,
-//! would never get one. So some minutes after startup, the archive writes a base image of each such database in turn.
+//! would never get one. So some minutes after startup, the archive writes a base image of each such database in turn. A voter with a
+//! backup does so at once, because the backup is not complete before.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidemark_archive::History;
+use tidemark_host::Backoff;
 use tidemark_protocol::{LocalId, Position, Seq};
+use tokio::time::sleep;
 
 use super::base_image::{Continuity, continuity};
 use super::{Archive, HistoryError};
 use crate::Databases;
 
+/// How often a voter with a backup looks for a gap. While it fails to close one, the pause grows to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
 impl Archive {
+    /// Calls [`Self::record_idle_databases`] soon after each gap, once the other members were asked for what they have. It never ends.
+    pub(crate) async fn record_idle_databases_promptly(&self, databases: &dyn Databases) {
+        let is_whole = || self.shared.coverage.lock().is_whole;
+        loop {
+            sleep(PAUSE_MIN).await;
+            let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+            while !is_whole() && !self.is_paused() && !self.is_fetching() {
+                databases.caught_up().await;
+                self.record_idle_databases(databases).await;
+                sleep(backoff.pause()).await;
+            }
+        }
+    }
+
     /// Begins the history of each database whose newest state is not recorded.
     pub(super) async fn record_idle_databases(&self, databases: &dyn Databases) {
         if self.shared.coverage.lock().is_whole {
             return;
         }
         let gaps = self.shared.gaps.load(Ordering::Acquire);
-        let mut is_whole = true;
+        let mut is_whole = !databases.has_damaged_copy();
         for (database, at) in written_databases(databases) {
             if self.is_paused() {
                 return;
@@ -29,6 +51,8 @@ impl Archive {
                 tracing::warn!(%database, %error, "the history of a database cannot begin yet");
                 is_whole = false;
             }
+            // After a crash, the coverage must not count an image that was never finished.
+            self.wait_for_image(database).await;
         }
         // A gap that opened meanwhile may affect a database that the loop had already handled.
         if is_whole && self.shared.gaps.load(Ordering::Acquire) == gaps {

@@ -13,7 +13,6 @@ use tidemark_protocol::{LocalId, PAGE_SIZE};
 
 use super::files::failed;
 use super::retention::read_deleted_ms;
-use super::writer::Writer;
 use super::{Archive, HistoryError, PAGES, disk_space};
 
 impl Archive {
@@ -57,7 +56,7 @@ impl Archive {
             }
             drop(exclusive);
             // Sync all histories, which includes the parent's files.
-            self.on_writer(Writer::write_and_sync)
+            self.on_writer(|writer| writer.write_and_sync(None))
                 .await
                 .map_err(|_| HistoryError::Stopped)
         })

@@ -5,7 +5,7 @@
 //! 1. The state machine passes each transaction in log order ([`Archive::record`]), before it is applied. If the history
 //!    lacks the state before it, [`base_image`] writes an image of that state.
 //! 2. The [`writer`] compresses some seconds of transactions at once into the files of `tidemark_archive`, and records their last
-//!    positions in the [`ends_file`].
+//!    positions in the [`ends_file`], with the time up to which they are complete ([`applied_time`]).
 //! 3. The files are synced before the Raft log is purged ([`Archive::sync`]). After a crash, unsynced transactions are replayed from
 //!    the Raft log.
 //! 4. [`retention`] removes what is too old, and more when the disk gets full. [`erasure`] removes whole histories at once.
@@ -17,6 +17,7 @@
 //! full, or the files fail or hang, transactions are not recorded. That is a gap: the [`coverage`] begins again, and the next
 //! transaction of each database restarts its history with an image.
 
+mod applied_time;
 mod backfill;
 mod backup_status;
 mod base_image;
@@ -61,6 +62,7 @@ use tokio::sync::{OwnedMutexGuard, RwLock, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::applied_time::AppliedTime;
 use self::backfill::BackfillState;
 use self::backup_status::BackupStatus;
 use self::coverage::Coverage;
@@ -118,11 +120,13 @@ pub struct ArchiveConfig {
 #[derive(derive_more::Debug)]
 #[debug("Archive {{ root: {root:?}, common: {shared:?}, .. }}")]
 pub struct Archive {
+    data_directory: DiskPath,
     root: DiskPath,
     retention: Duration,
     environment: Environment,
     writer: Strand<Writer>,
     shared: Arc<Shared>,
+    applied_time: parking_lot::Mutex<AppliedTime>,
     /// This lock is held while the history of a database is begun or continued.
     beginning: tokio::sync::Mutex<()>,
     /// Counts the scratch paths that were given out.
@@ -195,11 +199,13 @@ impl Archive {
             config.retention,
         );
         Ok(Arc::new(Self {
+            data_directory: config.directory.clone(),
             root,
             retention: config.retention,
             writer: Strand::new(writer, Arc::clone(&environment.threads), usize::MAX),
             environment,
             shared,
+            applied_time: parking_lot::Mutex::default(),
             beginning: tokio::sync::Mutex::default(),
             scratches: AtomicUsize::new(0),
             reading: Arc::default(),
@@ -309,8 +315,10 @@ impl Archive {
     /// Makes all recorded transactions durable, which are those committed up to `index`. It never fails: a write error leaves a gap
     /// in the history.
     pub async fn sync(&self, index: Option<u64>) {
+        let applied_ms = self.applied_ms();
+        let synced = self.on_writer(move |writer| writer.sync(index, applied_ms));
         // Ignore the error: it means that the writer panicked, which is already logged.
-        let _ = self.on_writer(move |writer| writer.sync(index)).await;
+        let _ = synced.await;
     }
 
     /// Makes the recorded transactions of one database durable. A write error leaves a gap in the history.
@@ -326,7 +334,7 @@ impl Archive {
         let now_ms = self.now_ms();
         let forgotten = self.on_writer(move |writer| {
             writer.interrupt_all(now_ms);
-            writer.sync(index);
+            writer.sync(index, None);
         });
         // Ignore the error: it means that the writer panicked, which is already logged.
         let _ = forgotten.await;
@@ -381,6 +389,10 @@ impl Archive {
     pub(crate) fn scratch(&self, database: LocalId) -> DiskPath {
         let number = self.scratches.fetch_add(1, Ordering::Relaxed);
         self.root.join(format!("{database}-{number}.{SCRATCH}"))
+    }
+
+    pub(crate) fn data_directory(&self) -> &DiskPath {
+        &self.data_directory
     }
 
     /// Returns the folder of all histories.
@@ -449,6 +461,7 @@ impl Archive {
         databases: Arc<dyn Databases>,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        self.date_by(&databases);
         let work = async move {
             tokio::join!(
                 self.write_regularly(),
@@ -472,10 +485,12 @@ impl Archive {
             if self.is_paused() {
                 self.resume().await;
             }
+            let applied_ms = self.applied_ms();
             let has_grown = !self.shared.grown.lock().is_empty();
             if has_grown || self.shared.queued.used() > 0 {
-                let written = self.on_writer(|writer| {
+                let written = self.on_writer(move |writer| {
                     writer.write_all();
+                    writer.confirm_complete(applied_ms);
                     writer.save_end_positions();
                 });
                 // Ignore the error: it means that the writer panicked, which is already logged.

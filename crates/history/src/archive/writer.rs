@@ -49,6 +49,8 @@ pub(super) struct Writer {
     /// These files were written since the last sync.
     unsynced: HashSet<DiskPath>,
     ends: EndsFile,
+    /// The last time at which every history had its database's newest state, or zero.
+    complete_ms: u64,
 }
 
 impl Writer {
@@ -67,6 +69,7 @@ impl Writer {
             waiting_bytes: 0,
             segment_age: (retention / 4).clamp(SEGMENT_AGE_MIN, SEGMENT_AGE_MAX),
             unsynced: HashSet::new(),
+            complete_ms: ends.ends().complete_ms,
             ends,
         }
     }
@@ -187,12 +190,24 @@ impl Writer {
         }
     }
 
-    /// Writes all buffered transactions, and syncs the files.
-    pub(super) fn write_and_sync(&mut self) {
+    /// Writes all buffered transactions, and syncs the files. See [`Self::confirm_complete`] for `applied_ms`.
+    pub(super) fn write_and_sync(&mut self, applied_ms: Option<u64>) {
         self.write_all();
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_or_interrupt(&unsynced);
+        self.confirm_complete(applied_ms);
         self.save_end_positions();
+    }
+
+    /// Advances the time up to which the histories are complete, unless one has a gap or awaits its image. All buffers must be
+    /// written, and `applied_ms` must be from before this job was queued.
+    pub(super) fn confirm_complete(&mut self, applied_ms: Option<u64>) {
+        // Look at the images first: one that fails records its gap before it leaves the list.
+        let has_all_images = self.shared.images_in_progress.lock().is_empty();
+        let is_paused = self.shared.paused.load(Ordering::Acquire);
+        if has_all_images && !is_paused && self.shared.coverage.lock().is_whole {
+            self.complete_ms = applied_ms.unwrap_or(self.complete_ms);
+        }
     }
 
     /// Updates the file `ends` with the last position of each history that has grown.
@@ -207,8 +222,10 @@ impl Writer {
             };
             (end.1 != Seq::ZERO && Some(&end) > known.get(&database)).then_some((database, end))
         });
-        let changes = changes.collect();
-        self.update_ends(changes);
+        let changes = BTreeMap::from_iter(changes);
+        if !changes.is_empty() {
+            self.update_ends(changes);
+        }
     }
 
     /// Records that retention has removed the whole history of a database.
@@ -219,11 +236,9 @@ impl Writer {
     }
 
     fn update_ends(&mut self, positions: BTreeMap<LocalId, (Epoch, Seq)>) {
-        if positions.is_empty() {
-            return;
-        }
         let changes = Ends {
-            complete_ms: self.complete_ms(),
+            complete_ms: self.complete_ms,
+            is_confirmed: true,
             is_whole: false,
             positions,
         };
@@ -232,18 +247,13 @@ impl Writer {
         }
     }
 
-    /// Returns the last time at which every history had its database's newest state.
-    fn complete_ms(&self) -> u64 {
-        let is_paused = self.shared.paused.load(Ordering::Acquire);
-        match self.shared.coverage.lock().is_whole && !is_paused {
-            true => self.clock.unix_ms(),
-            false => self.ends.ends().complete_ms,
-        }
-    }
-
     /// Syncs all files. Returns those synced since the last call, and their histories' last positions (with `all`: every history's).
-    pub(super) fn take_synced(&mut self, all: bool) -> (SyncedFiles, Ends) {
-        self.write_and_sync();
+    pub(super) fn take_synced(
+        &mut self,
+        all: bool,
+        applied_ms: Option<u64>,
+    ) -> (SyncedFiles, Ends) {
+        self.write_and_sync(applied_ms);
         let fresh = self.shared.synced_files.get_or_init(Mutex::default);
         let files = std::mem::take(&mut *fresh.lock());
         // Another thread may have reported a file since the sync.
@@ -251,7 +261,8 @@ impl Writer {
         let known = &self.ends.ends().positions;
         let end = |(database, _): &(LocalId, _)| Some((*database, *known.get(database)?));
         let ends = Ends {
-            complete_ms: self.complete_ms(),
+            complete_ms: self.complete_ms,
+            is_confirmed: true,
             is_whole: all,
             positions: match all {
                 true => known.clone(),
@@ -279,8 +290,11 @@ impl Writer {
     }
 
     /// Makes all recorded transactions durable, and records that the history covers the Raft log up to `index`.
-    pub(super) fn sync(&mut self, index: Option<u64>) {
-        self.write_and_sync();
+    pub(super) fn sync(&mut self, index: Option<u64>, applied_ms: Option<u64>) {
+        self.write_and_sync(applied_ms);
+        if self.complete_ms != self.ends.ends().complete_ms {
+            self.update_ends(BTreeMap::new());
+        }
         if let Err(error) = self.ends.sync() {
             tracing::warn!(%error, "cannot note where the histories end");
         }

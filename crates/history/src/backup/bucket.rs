@@ -65,6 +65,22 @@ impl Bucket {
                 return Err(format!("the variable {name} is not set"));
             }
         }
+        // `object_store` panics if it cannot put one of these into a header.
+        for key in [
+            Key::AccessKeyId,
+            Key::SecretAccessKey,
+            Key::Token,
+            Key::Region,
+            Key::DefaultRegion,
+        ] {
+            let is_stray = |it: char| it.is_control() || it == '\u{feff}';
+            if settings.get(&key).is_some_and(|it| it.contains(is_stray)) {
+                let name = key.as_ref().to_ascii_uppercase();
+                return Err(format!(
+                    "the variable {name} has a line end or another invisible character: remove it"
+                ));
+            }
+        }
         let endpoint = endpoint(&settings)?;
 
         tidemark_net::install_crypto_provider();

@@ -19,8 +19,9 @@ use tokio::time::sleep;
 
 use super::gaps::{BatchGap, Batches};
 use super::object_names::{
-    COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of, is_batch, is_ends,
-    is_image, missing, name_prefix, parse_part_name, split_jurisdiction,
+    COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of, is_batch,
+    is_complete_marker, is_ends, is_image, missing, name_prefix, parse_part_name,
+    split_jurisdiction,
 };
 use super::{BackupError, BackupStore, batch, blocking, ends, io};
 use crate::archive::remove_if_present;
@@ -47,6 +48,8 @@ pub struct Download {
     batches: Batches,
     /// The names of the objects that list each history's last position.
     ends: Vec<String>,
+    /// Whether the first upload of all databases had not ended.
+    is_first_upload: bool,
 }
 
 /// One of the backups in a store.
@@ -114,6 +117,8 @@ struct BackupObjects {
     files: BTreeMap<String, Ranges>,
     batches: Vec<String>,
     ends: Vec<String>,
+    has_catalogue: bool,
+    is_complete: bool,
     /// The jurisdictions that have a separate store. `found` lists those whose objects appeared in the listing.
     elsewhere: BTreeSet<String>,
     found: BTreeSet<String>,
@@ -138,6 +143,7 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
         let full = format!("{}{name}", name_prefix(jurisdiction));
         if let Some((file, range)) = parse_part_name(name) {
             if database_of(file) == Some(LocalId::CATALOGUE) {
+                listed.has_catalogue = true;
                 listed.epoch = listed.epoch.max(epoch_of(file));
             }
             let ranges = listed.files.entry(file.to_owned()).or_default();
@@ -152,6 +158,7 @@ async fn list_backups(store: &BackupStore) -> Result<Vec<(String, BackupObjects)
             listed.elsewhere.insert(name.to_owned());
             continue;
         } else {
+            listed.is_complete |= is_complete_marker(name);
             continue;
         }
         listed.found.extend(jurisdiction.map(str::to_owned));
@@ -231,6 +238,8 @@ impl Download {
                 .collect(),
             batches: Batches::default(),
             ends: listed.ends,
+            // A jurisdiction's store has no catalogue and no such marker. Its first list of all databases follows a pass.
+            is_first_upload: listed.has_catalogue && !listed.is_complete,
         };
         download.add_batches(listed.batches, &is_wanted).await?;
         Ok(download)
@@ -260,7 +269,7 @@ impl Download {
 
     /// Downloads the expected last position of each history. Also returns a message for each corrupt `ends` object.
     pub async fn ends(&self) -> Result<(Ends, Vec<String>), BackupError> {
-        ends::read(&self.backup, self.ends.clone()).await
+        ends::read(&self.backup, self.ends.clone(), self.is_first_upload).await
     }
 
     /// Returns the time when the newest transaction in a valid batch was committed, in milliseconds since 1970.

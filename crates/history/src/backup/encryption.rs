@@ -18,7 +18,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 use tidemark_encryption::parse_keys;
 
-use super::{BackupError, io};
+use super::BackupError;
 
 const MAGIC: [u8; 4] = *b"TMHE";
 const VERSION: u16 = 1;
@@ -46,8 +46,9 @@ impl EncryptionKeys {
     /// Reads a key file, with 64 hexadecimal digits a line. Empty lines and lines that start with `#` are ignored.
     #[allow(clippy::disallowed_methods, reason = "keys are not on the node's disk")]
     pub(super) fn read(path: &Path) -> Result<Self, BackupError> {
-        let text = tidemark_host::credential_text(&std::fs::read(path).map_err(io("read", path))?);
-        Self::parse(&text).map_err(|reason| BackupError::KeyFile {
+        let content = std::fs::read(path).map_err(|error| error.to_string());
+        let keys = content.and_then(|it| Self::parse(&tidemark_host::credential_text(&it)));
+        keys.map_err(|reason| BackupError::KeyFile {
             path: path.to_owned(),
             reason,
         })

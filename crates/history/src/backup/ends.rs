@@ -4,13 +4,16 @@
 //! the uploader writes one for the changed databases. After a full upload pass, it writes one for all databases.
 //!
 //! Each object also has the time up to which the backup is complete. An object without any position only advances that time.
+//! One with the time zero was written while the uploader was catching up, and leaves the time as it is.
+//!
+//! Releases before 0.5.0 wrote the present time even then. Of their times, only those count that follow a pass of the same run.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_archive::Ends;
 
 use super::BackupError;
 use super::download::{CONCURRENCY, ObjectReader};
-use super::object_names::{ENDS, split_jurisdiction};
+use super::object_names::{ENDS, is_ends, split_jurisdiction};
 
 /// The name suffix of an `ends` object that lists all databases.
 const FULL_LIST_SUFFIX: &str = "-all";
@@ -21,18 +24,24 @@ pub(super) fn name(run: &str, number: u64, ends: &Ends) -> String {
     format!("{ENDS}{run}-{number:08x}{all}")
 }
 
+/// Whether the `ends` object of this name lists all databases.
+pub(super) fn is_full_list(name: &str) -> bool {
+    is_ends(name) && split_jurisdiction(name).1.contains(FULL_LIST_SUFFIX)
+}
+
 /// Reads the newest list of all databases among these objects, and the changes after it. Also returns a message for each object that
-/// is damaged.
+/// is damaged. `is_first_upload` says that no pass has ended yet, so that the list is the one from before the first.
 pub(super) async fn read(
     backup: &ObjectReader,
     mut names: Vec<String>,
+    is_first_upload: bool,
 ) -> Result<(Ends, Vec<String>), BackupError> {
     // Use only the main store's lists, which cover all databases. A jurisdiction's lists are for reading its store alone.
     names.retain(|name| split_jurisdiction(name).0.is_none());
     names.sort_unstable();
-    let first = names
-        .iter()
-        .rposition(|name| name.contains(FULL_LIST_SUFFIX));
+    let first = names.iter().rposition(|name| is_full_list(name));
+    let passed = first.filter(|_| !is_first_upload);
+    let passed = passed.map(|first| run_of(&names[first]).to_owned());
     let get = |name: String| async move {
         match backup.get(&name).await {
             Err(BackupError::Damaged { reason, .. }) => Ok((name, Err(reason))),
@@ -43,10 +52,21 @@ pub(super) async fn read(
     let mut objects = needed.map(get).buffered(CONCURRENCY);
     let (mut ends, mut damage) = (Ends::default(), Vec::new());
     while let Some((name, content)) = objects.try_next().await? {
+        let date = (ends.complete_ms, ends.is_confirmed);
         if let Err(reason) = content.and_then(|bytes| Ok(ends.read(&bytes)?)) {
             ends.is_whole = false;
             damage.push(format!("'{name}' is damaged: {reason}"));
         }
+        let has_passed = is_full_list(&name) || passed.as_deref() == Some(run_of(&name));
+        if ends.complete_ms == 0 || !(ends.is_confirmed || has_passed) {
+            (ends.complete_ms, ends.is_confirmed) = date;
+        }
     }
     Ok((ends, damage))
+}
+
+/// Returns the part of an object's name that names the uploader's run: a time and a random number.
+fn run_of(name: &str) -> &str {
+    let end = name.match_indices('-').nth(1);
+    end.map_or(name, |(end, _)| &name[..end])
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use tidemark_host::redact;
 use tidemark_protocol::with_causes;
 
 use super::REQUEST_TIMEOUT;
@@ -14,7 +15,7 @@ pub enum BackupError {
     /// The URL names no usable store.
     #[error("'{url}' is no place for a backup: {reason}")]
     Url {
-        /// The URL as it was given.
+        /// The URL as it was given, without its secrets.
         url: String,
         /// What is wrong with the URL.
         reason: String,
@@ -83,7 +84,7 @@ pub enum BackupError {
         reason: String,
     },
     /// A file of keys cannot be used.
-    #[error("'{path}' is no file of keys for a backup: {reason}", path = path.display())]
+    #[error("cannot read the keys of a backup from {path}: {reason}", path = redact::path(path))]
     KeyFile {
         /// The path of the file.
         path: PathBuf,
@@ -99,6 +100,21 @@ pub enum BackupError {
         needed: String,
         /// A description of the keys that were given.
         given: String,
+    },
+    /// The voter has had a key, or may have, and is started without one.
+    #[error(
+        "{reason}, and --backup-key is not given: give the key. To begin an unencrypted backup on purpose, stop the voter, remove \
+         '{record}' and '{name_file}', and give it a store that has no encrypted backup",
+        record = record.display(),
+        name_file = name_file.display()
+    )]
+    KeyDropped {
+        /// What the voter knows of its former key.
+        reason: String,
+        /// The file that records the key.
+        record: PathBuf,
+        /// The file that has the name of the backup.
+        name_file: PathBuf,
     },
     /// The store has no backup.
     #[error("there is no backup in '{store}'")]
@@ -139,6 +155,7 @@ impl BackupError {
                 | Self::Conflict { .. }
                 | Self::OtherCell { .. }
                 | Self::Key { .. }
+                | Self::KeyDropped { .. }
         )
     }
 

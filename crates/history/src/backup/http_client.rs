@@ -14,6 +14,7 @@ use object_store::client::{
 use object_store::{Certificate, ClientOptions};
 use parking_lot::Mutex;
 use reqwest::Method;
+use tidemark_host::redact;
 use tidemark_net::Content;
 
 use super::refusal::Refusal;
@@ -35,7 +36,8 @@ impl CaFiles {
         reason = "certificates are not on the node's disk"
     )]
     pub(super) fn add(&mut self, setting: &str, path: PathBuf) -> Result<(), String> {
-        let unusable = |why: String| format!("{setting}: cannot use '{}': {why}", path.display());
+        let unusable =
+            |why: String| format!("{setting}: cannot use {}: {why}", redact::path(&path));
         let pem = std::fs::read(&path).map_err(|error| unusable(error.to_string()))?;
         certificates(&pem).map_err(|error| unusable(error.to_string()))?;
         self.paths.push(path);

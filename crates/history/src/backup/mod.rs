@@ -13,13 +13,16 @@
 //!
 //! - `uploader` writes the objects. It creates them and never overwrites one; [`BackupStore::check`] tests that the store enforces that.
 //! - `bucket` and `http_client` make the client of an S3 store. `refusal` distinguishes permanent errors from transient ones.
+//! - `admission` checks the stores at a voter's start. `address` recognizes mistaken addresses.
 //! - `claim` keeps two cells from sharing a prefix.
 //! - `download` rebuilds the files, for `tidemark recover`. `gaps` finds the batches that are damaged or missing. `ends` reads each
 //!   history's expected last position.
 //! - `restore_test` regularly restores databases from the backup, and compares their checksums.
 //! - `encryption` encrypts the objects, if there is a key. An encrypted object is named `<object>.<key>`, and `keys/<key>`
-//!   in the store says that this key was used.
+//!   in the store says that this key was used. `key_record` makes the voter remember it too.
 
+mod address;
+mod admission;
 mod batch;
 mod bucket;
 mod claim;
@@ -29,6 +32,7 @@ mod ends;
 mod error;
 mod gaps;
 mod http_client;
+mod key_record;
 mod object_names;
 mod refusal;
 mod restore_test;
@@ -45,6 +49,8 @@ use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+pub use self::address::check_url;
+pub use self::admission::admit;
 pub use self::download::{Download, FoundBackup};
 pub use self::error::BackupError;
 use self::error::io;
@@ -57,31 +63,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before an object is written or removed again after a transient error. R2 and Google Cloud Storage allow one write a
 /// second to a name, and the S3 client's own retries end sooner.
 const SAME_NAME_PAUSE: Duration = Duration::from_millis(1100);
-
-/// Checks the backup store at startup. The inner error means that the node must not start; the outer one is a local I/O error.
-///
-/// If the store rejects requests, startup fails only if the store is newly configured. Otherwise the uploader reports the error, so
-/// that expired credentials cannot keep voters from restarting. A missing encryption key always fails the startup.
-#[inline(never)]
-pub fn admit<'a>(
-    archive: &'a Archive,
-    store: &'a BackupStore,
-) -> BoxFuture<'a, std::io::Result<Result<(), BackupError>>> {
-    Box::pin(async move {
-        let stores = store.addresses();
-        let has_run = archive.has_used_stores(&stores)?;
-        Ok(match store.admit(archive.random_bytes()).await {
-            Err(error) if !has_run || matches!(error, BackupError::Key { .. }) => Err(error),
-            Ok(()) | Err(_) => {
-                // A full disk must not fail the start either. The next start then uses the previously recorded stores.
-                if let Err(error) = archive.save_stores(&stores) {
-                    tracing::warn!(%error, "cannot note where the history is copied to");
-                }
-                Ok(())
-            }
-        })
-    })
-}
 
 /// Fails if a new cell's voter was given the home cell's store. An unreachable store passes: the uploader checks it again.
 #[inline(never)]
@@ -107,9 +88,11 @@ pub fn run(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let idle = archive.record_idle_databases_promptly(&*databases);
         tokio::join!(
-            uploader::run(databases, Arc::clone(&archive), store.clone()),
-            restore_test::run(archive, store, test_bytes, stop),
+            stop.run_until_cancelled(idle),
+            uploader::run(Arc::clone(&databases), Arc::clone(&archive), store.clone()),
+            restore_test::run(Arc::clone(&archive), store, test_bytes, stop.clone()),
         );
     })
 }

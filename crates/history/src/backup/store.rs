@@ -14,8 +14,10 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use tidemark_host::redact;
 use tokio::time::{sleep, timeout};
 
+use super::address::{check_endpoint, check_url};
 use super::bucket::{self, Bucket, Variables};
 use super::encryption::EncryptionKeys;
 use super::object_names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
@@ -49,6 +51,8 @@ pub struct BackupStore {
     pub(super) url: String,
     /// The URL of the store with its endpoint, for messages.
     pub(super) address: String,
+    /// Why the address may name another place than was meant, and how to write it.
+    pub(super) mistake: Option<String>,
     pub(super) uploads: Arc<UploadQuirks>,
     /// Listings leave out the batches whose names sort before this one.
     pub(super) first_batch: String,
@@ -119,13 +123,15 @@ impl BackupStore {
         tls_ca: Option<&std::path::Path>,
     ) -> Result<Self, BackupError> {
         let url = &*url.to_string_lossy();
+        let (shown, mistake) = (redact::secrets(url), check_url(url).err());
+        // A mistake in the address explains other failures best.
         let refuse = |reason: &str| BackupError::Url {
-            url: url.to_owned(),
-            reason: reason.to_owned(),
+            url: shown.clone(),
+            reason: mistake.clone().unwrap_or_else(|| redact::secrets(reason)),
         };
         if let Some(folder) = url.strip_prefix("file://") {
             if !folder.starts_with('/') {
-                return Err(refuse("a folder is named like file:///srv/tidemark"));
+                return Err(refuse("its path is relative"));
             }
             match std::fs::create_dir_all(folder) {
                 Err(error) if is_not_writable(&error) => {
@@ -138,12 +144,13 @@ impl BackupStore {
             let mut store = Self::of(Arc::new(client.with_fsync(true)), Path::default());
             let name = std::path::Path::new(folder).file_name();
             store.name = name.unwrap_or_default().to_string_lossy().into_owned();
-            store.url = url.trim_end_matches('/').to_owned();
-            store.address = format!("'{url}'");
+            store.url = shown.trim_end_matches('/').to_owned();
+            store.address = format!("'{shown}'");
+            store.mistake = mistake;
             return Ok(store);
         }
         let Some(store) = url.strip_prefix("s3://") else {
-            return Err(refuse("it begins with neither file:/// nor s3://"));
+            return Err(refuse("its scheme is unknown"));
         };
         let (bucket, prefix) = store.split_once('/').unwrap_or((store, ""));
         if bucket.is_empty() {
@@ -152,11 +159,18 @@ impl BackupStore {
         let prefix = Path::parse(prefix.trim_end_matches('/'));
         let prefix = prefix.map_err(|error| refuse(&error.to_string()))?;
         let bucket = Bucket::open(bucket, variables, jurisdiction, tls_ca);
-        let bucket = bucket.map_err(|reason| refuse(&reason))?;
+        let bucket = bucket.map_err(|reason| BackupError::Url {
+            url: shown.clone(),
+            reason: match &mistake {
+                Some(mistake) => format!("{}, and {mistake}", redact::secrets(&reason)),
+                None => redact::secrets(&reason),
+            },
+        })?;
         let endpoint = bucket.endpoint.as_deref().unwrap_or("AWS");
         Ok(Self {
-            url: url.trim_end_matches('/').to_owned(),
-            address: format!("'{url}' at {endpoint}"),
+            url: shown.trim_end_matches('/').to_owned(),
+            address: format!("'{shown}' at {}", redact::secrets(endpoint)),
+            mistake: mistake.or_else(|| check_endpoint(endpoint).err()),
             uploads: Arc::new(UploadQuirks {
                 checksummed: Some(bucket.checksummed),
                 ..UploadQuirks::default()
@@ -170,6 +184,7 @@ impl BackupStore {
         Self {
             url: format!("{client}/{prefix}"),
             address: format!("'{client}/{prefix}'"),
+            mistake: None,
             uploads: Arc::default(),
             first_batch: String::new(),
             client,
@@ -195,6 +210,7 @@ impl BackupStore {
             jurisdictions: jurisdictions.map(within).collect(),
             url: format!("{}/{name}", self.url),
             address: self.address.clone(),
+            mistake: self.mistake.clone(),
             uploads: Arc::clone(&self.uploads),
             first_batch: self.first_batch.clone(),
         }
@@ -204,6 +220,14 @@ impl BackupStore {
     pub(super) fn addresses(&self) -> String {
         let lines = self.all().map(|store| format!("{}\n", store.address));
         lines.collect()
+    }
+
+    /// Returns a warning for each store whose address may name another place than was meant.
+    pub fn mistakes(&self) -> impl Iterator<Item = String> {
+        self.all().filter_map(|store| {
+            let (address, mistake) = (&store.address, store.mistake.as_ref()?);
+            Some(format!("{address} is used as it is written: {mistake}"))
+        })
     }
 
     /// This store, and those of jurisdictions.

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
+mod dates;
 mod ends;
 mod faulty_store;
 mod limits;

@@ -6,8 +6,9 @@
 //! 2. During and between passes, the uploader sends the new bytes every few seconds. It syncs them first: the backup must not have
 //!    bytes that the local files could lose in a power failure.
 //! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]). Their time dates the backup, so an idle
-//!    voter sends an empty list now and then.
-//! 4. Each minute, before a pass and at a stop, it checks that one of its objects is still in each store. If not, it begins anew.
+//!    voter sends an empty list now and then. The time stands still while the stores may lack a write to any database: until the
+//!    first pass has ended, while a database is left out, and while the history itself is not complete.
+//! 4. Each minute, before and after a pass and at a stop, it checks that one of its objects is still in each store. If not, it begins anew.
 //! 5. When the voter stops, the uploader sends the new bytes at once ([`super::finish`]).
 //!
 //! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
@@ -29,10 +30,11 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, Piece};
+use super::key_record::KeyRecord;
 use super::object_names::{
     BATCHES, COMPLETE, COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of,
-    is_batch, is_complete_marker, is_ends, is_image, missing, name_prefix, next_run_name,
-    parse_part_name, part_name, upload_order,
+    is_batch, is_complete_marker, is_ends, is_image, key_of, missing, name_prefix, next_run_name,
+    parse_part_name, part_name, split_jurisdiction, upload_order,
 };
 use super::{BackupError, BackupStore, ends, io};
 use crate::Databases;
@@ -81,6 +83,10 @@ pub(crate) async fn run(databases: Arc<dyn Databases>, archive: Arc<Archive>, st
             return;
         }
         status.stopped.set(1);
+        if matches!(error, TaskError::Emptied(_)) && archive.reset_upload_progress().await.is_err()
+        {
+            return;
+        }
         match error {
             TaskError::Store(error) if error.is_permanent() => {
                 tracing::error!(error = why, "the backup has stopped");
@@ -127,8 +133,12 @@ pub(super) struct Uploader {
     /// Counts the bytes of all batches so far.
     batch_bytes: u64,
     last_round: Instant,
-    /// When every store last got an `ends` object, or when this run began.
-    last_dated: Instant,
+    /// When this run began, in milliseconds since 1970.
+    began_ms: u64,
+    /// The time up to which this run has found the backup complete, or zero.
+    complete_ms: u64,
+    /// When every store last got an `ends` object with a time since this run began.
+    last_dated: Option<Instant>,
     /// Whether the last round began after the voter's last commit.
     has_seen_stop: bool,
     /// The erased databases as of the start of the last pass.
@@ -139,11 +149,24 @@ pub(super) struct Uploader {
 
 /// The objects in the store.
 #[derive(Debug, Default)]
-struct StoredObjects {
+pub(super) struct StoredObjects {
     files: BTreeMap<String, Vec<Part>>,
     /// The names of the batches and `ends` objects, each with the time at which it was written.
     batches: Vec<(String, u64)>,
     is_complete: bool,
+    /// The name prefixes of the stores that have a list of all last positions.
+    listed: HashSet<String>,
+}
+
+impl StoredObjects {
+    /// Whether there are objects, and none of them is encrypted.
+    fn is_unencrypted(&self) -> bool {
+        let parts = self.files.values().flatten().map(|part| &part.name);
+        let mut names = parts
+            .chain(self.batches.iter().map(|(name, _)| name))
+            .peekable();
+        names.peek().is_some() && names.all(|name| key_of(name).is_none())
+    }
 }
 
 /// An object with some bytes of a file.
@@ -167,7 +190,7 @@ impl Uploader {
         let unique = u32::from_be_bytes([a, b, c, d]);
         // From now on the archive reports synced files. The first pass finds the earlier ones.
         archive.take_synced_files(false).await?;
-        archive.load_upload_progress(began_ms).await?;
+        archive.load_upload_progress().await?;
         Ok(Self {
             databases,
             store: store.within(&name),
@@ -186,7 +209,9 @@ impl Uploader {
             watched: BTreeMap::new(),
             batch_bytes: 0,
             last_round: Instant::now(),
-            last_dated: Instant::now(),
+            began_ms,
+            complete_ms: 0,
+            last_dated: None,
             has_seen_stop: false,
             erased: ErasedSet::default(),
             erasure_took: Duration::ZERO,
@@ -200,6 +225,7 @@ impl Uploader {
         while let Err(error) = self.store.check(self.archive.random_bytes()).await {
             retry.wait(error).await?;
         }
+        self.record_key().await?;
         if let Some(cell) = self.databases.cell().await {
             while let Err(error) = self.store.claim(cell).await {
                 retry.wait(error).await?;
@@ -222,6 +248,26 @@ impl Uploader {
             // A pass would upload the files again, but not the objects that name the store's key and cell.
             self.check_not_emptied().await?;
         }
+    }
+
+    /// Records the key before the first upload. Without a key, fails unless the backup is known to have had none.
+    async fn record_key(&self) -> Result<(), TaskError> {
+        let path = KeyRecord::path(&self.archive);
+        let read = path.clone();
+        let read = self.archive.on_thread(move || KeyRecord::read(&read));
+        let record = match (
+            KeyRecord::of(&self.store),
+            read.await?.map_err(io("read", &path))?,
+        ) {
+            (Some(record), _) => record,
+            (None, None | Some(KeyRecord::Never)) => return Ok(()),
+            (None, Some(KeyRecord::Unknown)) if self.stored().await?.is_unencrypted() => {
+                KeyRecord::Never
+            }
+            (None, Some(record)) => return Err(record.refusal(&self.archive).into()),
+        };
+        let save = move || record.save(&path).map_err(io("write", &path));
+        Ok(self.archive.on_thread(save).await??)
     }
 
     /// Fails if a store has lost what was uploaded to it. Further uploads would succeed there, but be of no use.
@@ -274,21 +320,8 @@ impl Uploader {
         self.erased = erased.clone();
         let has_erasure = erased.number > self.archive.backup_erasure().await?;
         let began = has_erasure.then(Instant::now);
-        let mut stored = self.stored().await?;
-        if (self.batches, self.rounds) == (0, 0) {
-            self.run = next_run_name(&self.run, stored.batches.iter().map(|(name, _)| &**name));
-        }
+        let (mut stored, databases) = self.begin_pass().await?;
         let (first_batch, bytes_before) = (self.next_batch(), self.batch_bytes);
-        let databases = self.archive.histories().await?;
-        if self.unvisited.is_none() {
-            self.unvisited = Some(databases.iter().copied().collect());
-        }
-        if !stored.is_complete {
-            // Send the last positions first: the first upload may take hours, and a restore must be able to detect missing data.
-            let (written, ends) = self.archive.take_synced_files(true).await?;
-            self.waiting.extend(written);
-            self.send_ends(ends, false).await?;
-        }
         // An unknown jurisdiction may be known by now.
         self.name_prefixes
             .retain(|_, name_prefix| name_prefix.is_some());
@@ -332,6 +365,7 @@ impl Uploader {
                 unvisited.remove(&database);
             }
         }
+        self.check_not_emptied().await?;
         self.unvisited = Some(HashSet::new());
         self.archive.upload_status().batches.send_modify(|needed| {
             needed.first = first_batch;
@@ -349,6 +383,35 @@ impl Uploader {
         self.remove_obsolete(stored, &local_files).await?;
         self.erasure_took = began.map_or(Duration::ZERO, |began| began.elapsed());
         Ok(())
+    }
+
+    /// Lists the objects in the stores, and the databases that a pass must visit.
+    pub(super) async fn begin_pass(&mut self) -> Result<(StoredObjects, Vec<LocalId>), TaskError> {
+        let stored = self.stored().await?;
+        if (self.batches, self.rounds) == (0, 0) {
+            self.run = next_run_name(&self.run, stored.batches.iter().map(|(name, _)| &**name));
+        }
+        let databases = self.archive.histories().await?;
+        if self.unvisited.is_none() {
+            self.unvisited = Some(databases.iter().copied().collect());
+        }
+        if !stored.is_complete || !self.store_prefixes().all(|it| stored.listed.contains(&it)) {
+            self.archive.reset_upload_progress().await?;
+        }
+        if !stored.is_complete {
+            // Send the last positions first: the first upload may take hours, and a restore must be able to detect missing data.
+            let (written, ends) = self.archive.take_synced_files(true).await?;
+            self.waiting.extend(written);
+            self.send_ends(ends, false).await?;
+        }
+        if self
+            .store_prefixes()
+            .any(|it| !self.watched.contains_key(&it))
+        {
+            // Give each store an object to watch, because somebody may empty it during this pass.
+            self.send_ends(Ends::default(), true).await?;
+        }
+        Ok((stored, databases))
     }
 
     async fn stored(&self) -> Result<StoredObjects, BackupError> {
@@ -372,6 +435,10 @@ impl Uploader {
                     name,
                 });
             } else if is_batch(&name) || is_ends(&name) {
+                if ends::is_full_list(&name) {
+                    let jurisdiction = split_jurisdiction(&name).0;
+                    stored.listed.insert(name_prefix(jurisdiction));
+                }
                 stored.batches.push((name, written_ms));
             } else if is_complete_marker(&name) {
                 stored.is_complete = true;
@@ -389,10 +456,6 @@ impl Uploader {
     async fn upload_round(&mut self, all: bool) -> Result<(), TaskError> {
         self.last_round = Instant::now();
         self.has_seen_stop = self.archive.upload_status().stopping.is_cancelled();
-        // A voter that is cut off sees no writes either, and must not claim that there were none.
-        let is_date_due = (self.has_seen_stop || self.last_dated.elapsed() >= DATE_EVERY)
-            && self.databases.is_current();
-        let now_ms = self.archive.now_ms();
         let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
         let (written, mut ends) = self.archive.take_synced_files(all).await?;
         self.waiting.extend(written);
@@ -449,11 +512,20 @@ impl Uploader {
             self.coverage = coverage;
         }
         self.send("", own).await?;
-        self.send_ends(ends, is_complete && is_date_due).await?;
+        let has_all = is_complete && self.left_out.is_empty();
+        let is_newer = has_all && ends.complete_ms > self.complete_ms;
+        if has_all {
+            self.complete_ms = ends.complete_ms;
+        }
+        let is_old = |dated: Instant| dated.elapsed() >= DATE_EVERY;
+        let is_due = self.has_seen_stop || self.last_dated.is_none_or(is_old);
+        let goes_everywhere = all || (is_newer && is_due);
+        self.send_ends(ends, goes_everywhere).await?;
+        if goes_everywhere && self.complete_ms >= self.began_ms {
+            self.last_dated = Some(self.last_round);
+        }
         if is_complete {
-            if self.left_out.is_empty() {
-                self.archive.save_upload_progress(now_ms).await?;
-            }
+            self.archive.save_upload_progress(self.complete_ms).await?;
             self.archive.count_upload_round();
             let status = self.archive.upload_status();
             status.stopped.set(0);
@@ -525,12 +597,11 @@ impl Uploader {
 
     /// Uploads the histories' last positions. The main store gets all of them, so a restore detects if another store lags. A
     /// jurisdiction's store gets those of its databases, because it can be read alone. With `even_empty`, every store gets an object.
-    async fn send_ends(&mut self, ends: Ends, even_empty: bool) -> Result<(), BackupError> {
-        if even_empty {
-            self.last_dated = self.last_round;
-        } else if ends.positions.is_empty() {
+    async fn send_ends(&mut self, mut ends: Ends, even_empty: bool) -> Result<(), BackupError> {
+        if !even_empty && ends.positions.is_empty() {
             return Ok(());
         }
+        (ends.complete_ms, ends.is_confirmed) = (self.complete_ms, true);
         let name = ends::name(&self.run, self.rounds, &ends);
         self.rounds += 1;
         for jurisdiction in self.store.jurisdictions.keys() {
@@ -548,6 +619,12 @@ impl Uploader {
         self.create(&name, ends.encode().into()).await?;
         self.watched.entry(String::new()).or_insert(name);
         Ok(())
+    }
+
+    /// Returns the name prefix of each store.
+    fn store_prefixes(&self) -> impl Iterator<Item = String> {
+        let jurisdictions = self.store.jurisdictions.keys().map(|it| Some(it.as_str()));
+        jurisdictions.chain([None]).map(name_prefix)
     }
 
     fn next_batch(&self) -> String {

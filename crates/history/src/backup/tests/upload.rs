@@ -311,9 +311,7 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
         ..sound(&Arc::default(), None)
     };
     let archive = &voter.archive;
-    // Simulate the progress marker of a previous run.
     let noted = archive.folder().join("copy-until");
-    noted.write(b"1\n").unwrap();
     let uploader = Uploader::new(voter.clone(), Arc::clone(archive), &store);
     let mut uploader = uploader.await.unwrap();
     uploader.run_full_pass().await.unwrap();

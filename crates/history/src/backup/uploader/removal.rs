@@ -196,6 +196,7 @@ mod tests {
             StoredObjects {
                 files: files.into(),
                 is_complete: true,
+                listed: HashSet::new(),
                 batches: [("first", 0), ("late", 10 * day)]
                     .map(|(name, written_ms)| (name.to_owned(), written_ms))
                     .into(),
