@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use tidemark_client::{Client, ClientBuilder, FailureKind, NodeClient, NodeError};
-use tidemark_host::credential_text;
+use tidemark_host::{credential_text, redact};
 use tidemark_protocol::{failure_texts, is_loopback_host};
 use tidemark_server::config::{Secret, SecretFileError};
 
@@ -288,7 +288,7 @@ impl TrustArgs {
         let roots = self.file(saved).map(|path| {
             std::fs::read(path)
                 .map(|it| credential_text(&it).into_bytes())
-                .with_context(|| format!("--tls-ca: cannot read '{}'", path.display()))
+                .with_context(|| format!("--tls-ca: cannot read {}", redact::path(path)))
         });
         let (roots, saved) = (roots.transpose()?, saved.cloned());
         Ok(Access {

@@ -76,7 +76,16 @@ pub(crate) fn command() -> Command {
         _ => arrange_client_help(command),
     });
     let template = overview(&program);
-    program.help_template(template)
+    hide_values_of_variables(program).help_template(template)
+}
+
+/// Any variable may hold a secret: a URL with its password, or a key where the name of its file belongs.
+fn hide_values_of_variables(command: Command) -> Command {
+    let command = command.mut_subcommands(hide_values_of_variables);
+    command.mut_args(|flag| {
+        let has_variable = flag.get_env().is_some();
+        flag.hide_env_values(has_variable)
+    })
 }
 
 /// Returns the template of the program's own help. clap cannot put commands into groups.

@@ -17,6 +17,7 @@ mod output;
 mod progress;
 mod shell;
 mod terminal;
+mod usage_error;
 
 use std::process::ExitCode;
 
@@ -109,8 +110,9 @@ enum Command {
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     tidemark_net::install_crypto_provider();
-    let parsed = CommandLine::from_arg_matches(&help::command().get_matches());
-    let CommandLine { command } = parsed.unwrap_or_else(|error| error.exit());
+    let matches = help::command().try_get_matches();
+    let parsed = matches.and_then(|matches| CommandLine::from_arg_matches(&matches));
+    let CommandLine { command } = parsed.unwrap_or_else(|error| usage_error::exit(error));
     match run(command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

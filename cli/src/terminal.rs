@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
+use tidemark_host::redact;
 use tidemark_protocol::terminal::{needs_escaping, reorders_text};
 use tidemark_recovery::Output;
 
@@ -50,7 +51,7 @@ impl Drop for NoteDedupGuard {
 pub(crate) fn print_note(text: fmt::Arguments<'_>) {
     // Messages are escaped in a pipe too: they are for people, and often reach a terminal through a log.
     let mut line = String::new();
-    push_escaped(&mut line, &format!("{text}\n"));
+    push_escaped(&mut line, &redact::secrets(&format!("{text}\n")));
     if let (true, printed) = &mut *REPEATS.lock()
         && !printed.insert(line.clone())
     {

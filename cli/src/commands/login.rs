@@ -28,7 +28,10 @@ pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()>
         nodes.urls = named;
     }
     let (path, mut saved) = (SavedConnection::path()?, nodes.to_saved()?);
-    let (urls, shown) = (saved.urls.join(", "), path.display());
+    let (urls, shown) = (
+        tidemark_host::redact::secrets(&saved.urls.join(", ")),
+        path.display(),
+    );
     // Use `saved` and not `nodes`: the token file may be a pipe, which can be read only once.
     let client = NodeArgs::from(saved.clone()).client(LOGIN_TIMEOUT)?;
     let checked = progress::with_spinner(format!("asking {urls}"), client.node_status()).await;

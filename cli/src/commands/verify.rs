@@ -579,7 +579,7 @@ fn print_agreement(nodes: &[Node], count: usize, checksums_only: bool) -> anyhow
     writeln!(
         out,
         "all copies agree: {count} databases{which} on {}",
-        urls.join(", ")
+        tidemark_host::redact::secrets(&urls.join(", "))
     )?;
     Ok(())
 }

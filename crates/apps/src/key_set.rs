@@ -68,8 +68,12 @@ impl KeySet {
         }
 
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        let Set { keys } = serde_json::from_slice(json)
-            .map_err(|error| format!("it is no JSON Web Key Set: {error}"))?;
+        let Set { keys } = serde_json::from_slice(json).map_err(|error| {
+            format!(
+                "it is no JSON Web Key Set: {}",
+                tidemark_host::redact::serde_error(&error.to_string())
+            )
+        })?;
         if keys.len() > KEYS_MAX {
             return Err(format!(
                 "it has {} keys, and the limit is {KEYS_MAX}",

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use hyper::Uri;
 use serde::Deserialize;
 use serde_json::Value as Json;
+use tidemark_host::redact;
 use tidemark_net::Trust;
 use tidemark_protocol::d1;
 use tidemark_protocol::{Failure, FailureKind, is_loopback_host};
@@ -63,8 +64,9 @@ pub(crate) fn parse(
     text: &str,
     has_test_users: bool,
 ) -> Result<BTreeMap<String, Settings>, String> {
-    let all: BTreeMap<String, Settings> =
-        toml::from_str(text).map_err(|error| error.to_string())?;
+    let all: BTreeMap<String, Settings> = toml::from_str(text).map_err(|error| {
+        redact::toml_error(text, error.span().map(|it| it.start), error.message())
+    })?;
     for (name, settings) in &all {
         let in_app = |reason| format!("app '{name}': {reason}");
         d1::check_name(name)
@@ -258,7 +260,13 @@ impl Settings {
             let set = std::fs::read(&path)
                 .map_err(|error| error.to_string())
                 .and_then(|it| KeySet::parse(tidemark_host::credential_text(&it).as_bytes()));
-            set.map_err(|reason| format!("keys: '{}': {reason}", path.display()))?;
+            // Name the setting as it is written, because any text looks like a path once it is joined to a folder.
+            let named = if path.exists() {
+                &path
+            } else {
+                Path::new(keys)
+            };
+            set.map_err(|reason| format!("keys: {}: {reason}", redact::path(named)))?;
             return Ok(Some(KeySource::File(path)));
         }
         let url = keys

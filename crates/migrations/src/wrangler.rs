@@ -86,7 +86,15 @@ impl Config {
         let text = std::fs::read_to_string(path)?;
         let text = text.trim_start_matches('\u{feff}');
         if path.extension().is_some_and(|it| it == "toml") {
-            return Ok(toml::from_str(text)?);
+            // The file's other tables may hold secrets.
+            return toml::from_str(text).map_err(|error| {
+                let offset = error.span().map(|it| it.start);
+                anyhow::Error::msg(tidemark_host::redact::toml_error(
+                    text,
+                    offset,
+                    error.message(),
+                ))
+            });
         }
         Ok(jsonc_parser::parse_to_serde_value(
             text,

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidemark_gateway::{Limits, SpoolConfig};
-use tidemark_host::DiskPath;
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::data_directory::SPOOL;
+use tidemark_host::{DiskPath, redact};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::render::AnswerBounds;
@@ -60,16 +60,13 @@ pub struct LogBounds {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    #[error("cannot read the configuration file '{path}'")]
+    #[error("cannot read the configuration in {}", redact::path(path))]
     Read {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("cannot understand the configuration file '{path}'")]
-    Parse {
-        path: PathBuf,
-        source: Box<toml::de::Error>,
-    },
+    #[error("cannot understand the configuration file '{path}': {reason}")]
+    Parse { path: PathBuf, reason: String },
     #[error(transparent)]
     Secret(#[from] SecretFileError),
     #[error(transparent)]
@@ -237,9 +234,9 @@ fn read_file(path: &Path) -> Result<Settings, ConfigError> {
 
 /// Parses the text of a configuration file. Errors name `path`.
 pub fn parse(path: &Path, text: &str) -> Result<Settings, ConfigError> {
-    toml::from_str(text).map_err(|source| ConfigError::Parse {
+    toml::from_str(text).map_err(|error| ConfigError::Parse {
         path: path.to_owned(),
-        source: Box::new(source),
+        reason: redact::toml_error(text, error.span().map(|it| it.start), error.message()),
     })
 }
 

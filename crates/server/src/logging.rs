@@ -6,10 +6,11 @@
 mod fields;
 mod targets;
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
 use anyhow::Context;
+use tidemark_host::redact;
 use tidemark_protocol::trace::TARGET;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
@@ -53,10 +54,10 @@ pub fn start(
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(LINES_MAX)
         .thread_name(THREAD)
-        .finish(std::io::stderr());
+        .finish(Redacted(io::stderr()));
     let dropped = writer.error_counter();
     let lines = tracing_subscriber::fmt::layer()
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_ansi(io::stderr().is_terminal())
         .with_writer(writer);
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
         LogFormat::Human => lines.fmt_fields(EscapedFields).boxed(),
@@ -91,6 +92,20 @@ pub fn start(
     Ok(Logging(guard))
 }
 
+/// Hides the secrets in log lines, such as the password in a URL that a library's error names. Each write is a whole line.
+struct Redacted<W>(W);
+
+impl<W: Write> Write for Redacted<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let shown = redact::secrets(&String::from_utf8_lossy(line));
+        self.0.write_all(shown.as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Builds the filter for `text`. A level without a module does not apply to [`LIBRARY_FILTER`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     // The user's directives come last, because the later of two directives for one module wins.
@@ -108,7 +123,6 @@ pub(crate) fn dropped_lines() -> u64 {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::io;
     use std::sync::Arc;
 
     use parking_lot::Mutex;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use tidemark_encryption::NodeKeys;
+use tidemark_host::redact;
 
 use crate::config::Config;
 
@@ -16,6 +17,8 @@ use crate::config::Config;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit on the bytes read from the key command's output.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+/// A word with this many hexadecimal digits in a row is a key or a part of one, and no program.
+const KEY_DIGITS_MIN: usize = 16;
 const SHELL: &str = "/bin/sh";
 /// Outside single quotes, a command with one of these needs a shell.
 const SHELL_SIGNS: [char; 7] = ['|', '&', ';', '<', '>', '$', '`'];
@@ -79,8 +82,8 @@ fn check_key_outside_data_dir(key: &Path, data: &Path) -> anyhow::Result<()> {
     let mut own = own.filter_map(|it| it.canonicalize().ok());
     ensure!(
         !own.any(|own| places.iter().any(|it| it.starts_with(&own))),
-        "'{}' lies in the data directory, where it protects nothing: move it to another disk",
-        key.display()
+        "{} lies in the data directory, where it protects nothing: move it to another disk",
+        redact::path(key)
     );
     Ok(())
 }
@@ -95,7 +98,7 @@ pub fn read_key_file(path: &Path) -> anyhow::Result<NodeKeys> {
     forbid_core_dumps()?;
     let read = std::fs::read(path).map_err(anyhow::Error::from);
     let keys = read.and_then(|content| parse(&content));
-    keys.with_context(|| format!("read the keys in '{}'", path.display()))
+    keys.with_context(|| format!("read the keys in {}", redact::path(path)))
 }
 
 pub(crate) fn parse(content: &[u8]) -> anyhow::Result<NodeKeys> {
@@ -108,6 +111,15 @@ pub(crate) fn parse(content: &[u8]) -> anyhow::Result<NodeKeys> {
     reason = "the shell is not on the node's disk"
 )]
 fn command_of(line: &str, shell: &Path) -> anyhow::Result<Command> {
+    // The shell would print a key as a command that it does not find.
+    let has_key = |word: &str| {
+        let mut digits = word.split(|it: char| !it.is_ascii_hexdigit());
+        !word.contains(['/', '=']) && digits.any(|it| it.len() >= KEY_DIGITS_MIN)
+    };
+    ensure!(
+        !line.split_whitespace().next().is_some_and(has_key),
+        "a key is given where a command that prints it belongs"
+    );
     if shell.exists() {
         let mut command = Command::new(shell);
         command.args(["-c", line]);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use tidemark_apps::Apps;
 use tidemark_gateway::{Keyring, SigningKey, TokenKeys};
+use tidemark_host::redact;
 use tidemark_net::ClusterSecret;
 use tracing::{info, warn};
 
@@ -57,7 +58,7 @@ impl Secrets {
         let open = |kind: Kind, path: &Option<PathBuf>| {
             let file = path.clone().map(|path| {
                 let first = std::fs::read(&path);
-                let first = first.with_context(|| format!("read '{}'", path.display()))?;
+                let first = first.with_context(|| format!("read {}", redact::path(&path)))?;
                 anyhow::Ok(File { kind, path, first })
             });
             file.transpose().context(kind.setting())

@@ -25,6 +25,7 @@ mod read_replication;
 mod released;
 mod rights;
 mod same_files;
+mod secrets;
 mod secured;
 mod shell;
 mod sql;

@@ -55,7 +55,7 @@ impl Webhook {
         };
         let keys = match (secret_file, std::env::var_os(SECRET_VARIABLE)) {
             (Some(path), _) => {
-                let name = || format!("--secret-file '{}'", path.display());
+                let name = || format!("--secret-file {}", tidemark_host::redact::path(path));
                 parse_keys(&std::fs::read(path).with_context(name)?).with_context(name)?
             }
             (None, Some(text)) => parse_keys(text.as_encoded_bytes()).context(SECRET_VARIABLE)?,

@@ -28,8 +28,11 @@ impl Authority {
     }
 
     /// Reads an authority from its key in PEM.
-    pub(super) fn read(key: &str) -> Result<Self, rcgen::Error> {
-        Ok(Self::of(KeyPair::from_pem(key)?))
+    pub(super) fn read(key: &str) -> anyhow::Result<Self> {
+        match KeyPair::from_pem(key) {
+            Err(rcgen::Error::PemError(_)) => anyhow::bail!(tidemark_host::redact::pem_error(key)),
+            key => Ok(Self::of(key?)),
+        }
     }
 
     fn of(key: KeyPair) -> Self {

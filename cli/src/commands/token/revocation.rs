@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use tidemark_client::{NodeClient, NodeError};
@@ -12,6 +12,9 @@ use tidemark_protocol::node::RevokedToken;
 use crate::access::{TokenArgs, explain};
 use crate::output::{blank_table, render_table};
 use crate::terminal::note;
+
+/// A signed token usually begins with `{"alg"` or `{"typ"` in base64.
+const TOKEN_STARTS: [&str; 2] = ["eyJhbGci", "eyJ0eXAi"];
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevokeArgs {
@@ -87,6 +90,11 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
 fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
     let parts: Vec<_> = text.trim().split('.').collect();
     let [_, claims, _] = parts[..] else {
+        // A part of a token would be recorded and printed as an identifier, and the token would stay valid.
+        ensure!(
+            !TOKEN_STARTS.iter().any(|start| text.contains(start)),
+            "this is only a part of a signed token: give all of it, or its identifier"
+        );
         return Ok(RevokedToken {
             id: text.trim().to_owned(),
             expires: None,
@@ -132,6 +140,7 @@ mod tests {
             parse_revoked_token(&key.sign(&claims)).unwrap(),
             known(Some(7))
         );
+        assert!(parse_revoked_token(&key.sign(&claims)[..60]).is_err());
         claims.jti = None;
         let nameless = parse_revoked_token(&key.sign(&claims))
             .unwrap_err()

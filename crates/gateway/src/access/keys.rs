@@ -9,7 +9,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidemark_apps::jwt::{self, Key, Token};
-use tidemark_host::credential_text;
+use tidemark_host::{credential_text, redact};
 use tidemark_protocol::{Failure, FailureKind};
 
 use super::authenticator::unauthenticated;
@@ -34,7 +34,7 @@ const PRIVATE: &str = "PRIVATE KEY";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    #[error("cannot read '{path}'")]
+    #[error("cannot read {}", redact::path(path))]
     Read {
         path: PathBuf,
         source: std::io::Error,
@@ -68,7 +68,7 @@ impl TokenKeys {
             let key = key.ok_or_else(|| unusable("want PEM, or 32 bytes in URL-safe base64"))?;
             return Ok(Self(vec![Key::ed25519(&key)]));
         }
-        let items = pem::parse_many(text).map_err(|error| unusable(&error.to_string()))?;
+        let items = pem::parse_many(text).map_err(|_| unusable(redact::pem_error(text)))?;
         // Without any key, and without other tokens, the node would be open to all.
         if items.is_empty() {
             return Err(unusable("the PEM in it is not whole"));
@@ -148,7 +148,8 @@ impl SigningKey {
             path: path.to_owned(),
             reason,
         };
-        let item = pem::parse(&text).map_err(|error| {
+        let item = pem::parse(&text).map_err(|_| {
+            let error = redact::pem_error(&text);
             unusable(format!(
                 "want PEM, as `tidemark token key` writes it ({error})"
             ))

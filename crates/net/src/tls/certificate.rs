@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore, SignatureScheme};
-use tidemark_host::credential_text;
+use tidemark_host::{credential_text, redact};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -53,7 +53,7 @@ struct Files {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
-    #[error("cannot read '{path}'")]
+    #[error("cannot read {}", redact::path(path))]
     Read { path: PathBuf, source: io::Error },
     /// The file has no PEM section of the expected type.
     #[error("'{path}' has no {wanted} in PEM (-----BEGIN …-----)")]
@@ -240,14 +240,20 @@ impl Files {
         let (certificate, key) = (credential_text(certificate), credential_text(key));
         let chain: Result<Vec<_>, _> =
             CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
-        let chain = chain.map_err(|error| unusable(&self.certificate, "certificate", &error))?;
+        let chain = chain.map_err(|_| {
+            unusable(
+                &self.certificate,
+                "certificate",
+                &redact::pem_error(&certificate),
+            )
+        })?;
         if chain.is_empty() {
             return Err(missing(&self.certificate, "certificate"));
         }
         let key = match PrivateKeyDer::from_pem_slice(key.as_bytes()) {
             Ok(key) => key,
             Err(pem::Error::NoItemsFound) => return Err(missing(&self.key, "private key")),
-            Err(error) => return Err(unusable(&self.key, "private key", &error)),
+            Err(_) => return Err(unusable(&self.key, "private key", &redact::pem_error(&key))),
         };
         self.check_time(&chain, provider)?;
         let key = provider.key_provider.load_private_key(key);

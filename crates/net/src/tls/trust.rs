@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use tidemark_host::credential_text;
+use tidemark_host::{credential_text, redact};
 use tracing::{info, warn};
 
 use super::client_auth::KeyOnlyVerifier;
@@ -28,7 +28,7 @@ pub struct Trust(Arc<Verifier>);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrustError {
-    #[error("cannot read '{path}'")]
+    #[error("cannot read {}", redact::path(path))]
     Read { path: PathBuf, source: io::Error },
     #[error("'{path}' has no certificate in PEM (-----BEGIN CERTIFICATE-----)")]
     Missing { path: PathBuf },
@@ -158,8 +158,9 @@ fn parse(
         reason,
     };
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(credential_text(content).as_bytes()) {
-        let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
+    let text = credential_text(content);
+    for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
+        let certificate = certificate.map_err(|_| unusable(redact::pem_error(&text).to_owned()))?;
         let added = roots.add(certificate);
         added.map_err(|error| unusable(error.to_string()))?;
     }

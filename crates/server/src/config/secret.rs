@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use serde::Deserialize;
-use tidemark_host::credential_text;
+use tidemark_host::{credential_text, redact};
 
 /// Shortest secret accepted, in characters: a shorter one can be guessed.
 pub(crate) const SECRET_LENGTH_MIN: usize = 8;
@@ -27,7 +27,7 @@ pub enum SecretError {
 /// A file of secrets cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    #[error("cannot read the secrets in '{path}'")]
+    #[error("cannot read the secrets in {}", redact::path(path))]
     Read {
         path: PathBuf,
         source: std::io::Error,

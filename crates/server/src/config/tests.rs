@@ -175,10 +175,8 @@ fn flag_wins_over_file_and_file_over_default() {
 #[test]
 fn unknown_key_is_named_with_its_place() {
     let error = load("regoin = 'WEUR'\n", &[], Role::Primary).unwrap_err();
-    let ConfigError::Parse { source, .. } = &error else {
-        panic!("{error:?}")
-    };
-    assert!(source.to_string().contains("regoin"), "{source}");
+    let said = "line 1, column 1: unknown field `regoin`";
+    assert!(error.to_string().contains(said), "{error}");
 }
 
 #[test]

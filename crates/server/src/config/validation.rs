@@ -338,8 +338,15 @@ impl Config {
 }
 
 fn check_url(setting: &'static str, url: &str) -> Option<Problem> {
-    let url = url.to_owned();
-    (!is_base_url(&url)).then_some(Problem::Url { setting, url })
+    // Without a scheme, the password in a URL is not recognized when the message is printed.
+    let shown = match url.rsplit_once('@').filter(|_| !url.contains("://")) {
+        Some((_, host)) => format!("{}@{host}", tidemark_host::redact::HIDDEN),
+        None => url.to_owned(),
+    };
+    (!is_base_url(url)).then_some(Problem::Url {
+        setting,
+        url: shown,
+    })
 }
 
 /// Whether `url` is `http://HOST` or `http://HOST:PORT`, or the same with `https`, with an optional slash at the end.
