@@ -41,7 +41,11 @@ fn commands(program: &str) -> Vec<Vec<String>> {
         let text = fs::read_to_string(page).unwrap().replace("\\\n", "");
         let examples = text.split("```console\n").skip(1);
         let lines = examples.flat_map(|rest| rest.split_once("```").unwrap().0.lines());
-        let lines = lines.map(str::trim_start);
+        // A command may also give a variable its value: `NAME=$(command)`.
+        let lines = lines.map(|line| {
+            let assigned = line.strip_suffix(')').and_then(|it| it.split_once("=$("));
+            assigned.map_or(line.trim_start(), |(_, command)| command)
+        });
         // Skip lines with variables, which only a shell can expand.
         let lines = lines.filter(|line| !line.contains("$PWD") && !line.contains("$BEFORE"));
         for arguments in lines.filter_map(|line| line.strip_prefix(program)) {

@@ -333,7 +333,7 @@ settings! {
 
     /// Rows read per second and token [default: no limit]
     ///
-    /// A client that exceeds the limit waits.
+    /// A client that exceeds the limit gets 429.
     #[arg(long, env = "TIDEMARK_TOKEN_ROWS", value_name = "COUNT")]
     token_rows: u64 => token_rows: Option<u64> = Limits::default().token_rows_max, number in 1..=u64::MAX;
 
