@@ -11,9 +11,8 @@
 //!
 //! The bound includes the whole round trip, because the replica cannot know when in it the source replied. No two clocks are
 //! compared. The source's lease assumes that the voters' clocks run at about the same speed, as every read at a leader does. If the
-//! source is paused, the answer is late and the bound is large. If the replica is paused, its own clock has advanced. That clock is
-//! the monotonic one, which stops while the whole machine is suspended: such a machine must not be read from until the bound has
-//! passed.
+//! source is paused, the answer is late and the bound is large. If the replica is paused or its machine is suspended, its own
+//! clock has advanced.
 //!
 //! A parent replica answers a child's probe once the leader has answered a later probe of the parent. It sends an extra probe only if
 //! a read waits at the child, so idle children cost the leader nothing.
@@ -27,9 +26,10 @@ mod tracker;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidemark_host::BootInstant;
 use tokio::sync::watch;
 
 pub(crate) use self::forecast::Forecast;
@@ -59,8 +59,8 @@ struct State {
     outbox: Option<Arc<Outbox>>,
     next: u64,
     /// The stamps and times of unanswered probes: the oldest one, followed by the newest ones.
-    unanswered: VecDeque<(u64, Instant)>,
-    asked_at: Option<Instant>,
+    unanswered: VecDeque<(u64, BootInstant)>,
+    asked_at: Option<BootInstant>,
     proof: Option<Proof>,
     round_trip: Option<Duration>,
     latest: Duration,
@@ -78,7 +78,7 @@ impl State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Proof {
     connection: u64,
-    at: Instant,
+    at: BootInstant,
 }
 
 impl FreshnessProbes {
@@ -103,7 +103,7 @@ impl FreshnessProbes {
 
     fn send(&self, is_urgent: bool) {
         let mut state = self.state.lock();
-        let now = Instant::now();
+        let now = BootInstant::now();
         let is_too_soon = state
             .asked_at
             .is_some_and(|at| now - at < PROBE_INTERVAL_MIN);
@@ -269,7 +269,7 @@ mod tests {
         // A reply to a probe that is no longer tracked uses the send time of the tracked probe before it.
         probes.record_reply(max / 2);
         assert!(probes.proof().is_some_and(|proof| proof.at == first.1));
-        let asked = Instant::now();
+        let asked = BootInstant::now();
         ask();
         probes.record_reply(max * 2 + 1);
         assert!(probes.proof().is_some_and(|proof| proof.at >= asked));
@@ -280,10 +280,10 @@ mod tests {
     fn one_answer_is_for_all_probes_before_it_and_counts_from_the_last() {
         let probes = FreshnessProbes::default();
         probes.begin(&Arc::new(Outbox::new(1)));
-        let mut asked = Instant::now();
+        let mut asked = BootInstant::now();
         for _ in 0..3 {
             probes.state.lock().asked_at = None;
-            asked = Instant::now();
+            asked = BootInstant::now();
             probes.ask();
         }
         probes.record_reply(3);

@@ -1,12 +1,13 @@
-//! Wall clocks that a test can set while a node runs.
+//! Clocks that a test can set or stop while a node runs.
 //!
 //! The node preloads a small library (`clocks/clock.c`), which adds an offset from a file to the time of day. It can also
-//! make the clock of `Instant` run fast. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
+//! make the clock of `Instant` run fast, or stop it. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Instant;
 
 use tempfile::TempDir;
 
@@ -53,7 +54,7 @@ impl Clocks {
             "#!/bin/sh\n\
              for word; do [ \"$before\" = --data ] && data=$word; before=$word; done\n\
              export CLOCK_AHEAD_FILE=\"$(dirname \"$data\")/clock\"\n\
-             [ -e \"$CLOCK_AHEAD_FILE\" ] || head -c 8 /dev/zero >\"$CLOCK_AHEAD_FILE\"\n\
+             [ -e \"$CLOCK_AHEAD_FILE\" ] || head -c 16 /dev/zero >\"$CLOCK_AHEAD_FILE\"\n\
              {script_line}\n\
              export LD_PRELOAD='{library}'\n\
              exec '{program}' \"$@\"\n",
@@ -71,14 +72,39 @@ impl Clocks {
 
     /// Sets a started node's wall clock `ahead_s` seconds ahead of the machine's. The offset survives restarts.
     pub fn set(node: &Node, ahead_s: i64) {
-        let clock = node.data().with_file_name("clock");
-        let clock = OpenOptions::new().write(true).open(clock);
-        let clock = clock.expect("the clock of a node that was started");
-        let set = clock.write_all_at(&ahead_s.to_ne_bytes(), 0);
-        set.expect("set a clock");
+        write_setting(node, 0, ahead_s);
+    }
+
+    /// Freezes a node and stops its clock of `Instant`, as a suspension of its machine does. It works once for each node.
+    pub fn suspend(node: &Node) -> Suspension {
+        node.freeze();
+        Suspension(Instant::now())
     }
 
     fn script(&self) -> PathBuf {
         self.directory.path().join("node")
     }
+}
+
+/// The suspension of a node's machine, with the time when it began.
+#[derive(Debug)]
+#[must_use]
+pub struct Suspension(Instant);
+
+impl Suspension {
+    /// Wakes the node that was suspended.
+    pub fn end(self, node: &Node) {
+        let missed_ns = i64::try_from(self.0.elapsed().as_nanos()).expect("less than centuries");
+        write_setting(node, 1, missed_ns);
+        node.thaw();
+    }
+}
+
+/// Writes one of the numbers that `clock.c` reads.
+fn write_setting(node: &Node, index: u64, value: i64) {
+    let clock = node.data().with_file_name("clock");
+    let clock = OpenOptions::new().write(true).open(clock);
+    let clock = clock.expect("the clock of a node that was started");
+    let set = clock.write_all_at(&value.to_ne_bytes(), index * 8);
+    set.expect("set a clock");
 }

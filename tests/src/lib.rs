@@ -52,7 +52,7 @@ pub use authority::Authority;
 pub use cell::{Cell, Layout};
 pub use cells::Cells;
 pub use changing_cell::ChangingCell;
-pub use clocks::Clocks;
+pub use clocks::{Clocks, Suspension};
 pub use cluster::{Cluster, Place};
 pub use confined::{Bound, Confined};
 pub use description::{Description, Operation};

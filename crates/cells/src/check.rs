@@ -5,13 +5,15 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tidemark_protocol::{Failure, Term};
+use tidemark_host::BootInstant;
+use tidemark_protocol::{Failure, FailureKind, Term};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use crate::failures::unavailable;
 use crate::waits::ROUND_TIMEOUT;
 
-/// After a process pause this long, the cell may have been replaced. A rejoin waits equally long for old voters to respond.
+/// After a pause of the process or the machine this long, the cell may have been replaced. A rejoin waits equally long for old voters to respond.
 pub(crate) const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// How often the process records a timestamp, to detect pauses.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +35,7 @@ struct State {
     has_queried_cells: bool,
     /// The last term in which this voter compared the other cells' responses with its newest catalogue.
     compared: Option<Term>,
-    ran_at: Instant,
+    ran_at: BootInstant,
 }
 
 impl State {
@@ -41,7 +43,7 @@ impl State {
         Self {
             has_queried_cells: false,
             compared: None,
-            ran_at: Instant::now(),
+            ran_at: BootInstant::now(),
         }
     }
 
@@ -79,6 +81,22 @@ impl ReplacementCheck {
         }
         // Boxed, so that this future does not enlarge the future of every request.
         Box::pin(timeout(CHECK_TIMEOUT, self.wait_for_result(term))).await == Ok(true)
+    }
+
+    /// Returns the result of a request, unless the cell may have been replaced while this process was paused in the middle of it. A
+    /// success then becomes an unknown outcome. Call this last, after every other wait.
+    pub async fn ok_unless_replaced<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
+        // A failure that invites a retry says nothing about the cell's state.
+        if result.as_ref().is_err_and(|it| it.kind.retryable()) || self.passes(None).await {
+            return result;
+        }
+        let why = self.failure();
+        let why = why.unwrap_or_else(|| unavailable("this cell may have been replaced"));
+        if result.is_err() {
+            return Err(why);
+        }
+        let text = format!("the outcome is unknown, because {}", why.message);
+        Err(Failure::new(FailureKind::Unknown, text))
     }
 
     /// Waits for the end of the check, and returns whether it has passed.
@@ -127,7 +145,7 @@ impl ReplacementCheck {
         while has_run {
             sleep(TICK_INTERVAL).await;
             self.state.send_if_modified(|state| {
-                let now = Instant::now();
+                let now = BootInstant::now();
                 has_run = now - state.ran_at < PAUSE_THRESHOLD;
                 if has_run {
                     state.ran_at = now;

@@ -7,7 +7,7 @@
 //! A voter that has answered the leader grants no vote for the length of the lease. The leader counts that time from when it *sent*
 //! the last messages that a majority answered. [`publish_lease`] copies it from the metrics, and a late copy only ends the lease
 //! early. The copy stays true while the members change: each majority of the next voters overlaps the one that answered, and before a
-//! further change, a majority of them has answered later messages.
+//! further change, a majority of them has answered later messages. The time counts while the machine is suspended.
 //!
 //! Two events allow an election within the lease. The metrics report them too late, so each is recorded before it takes effect:
 //!
@@ -31,9 +31,10 @@ use std::time::Duration;
 
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use openraft::{RaftMetrics, ServerState};
+use tidemark_host::BootInstant;
 use tidemark_protocol::Term;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::Fence;
@@ -45,7 +46,7 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(25);
 /// The state that a read under the lease depends on.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    begun: Instant,
+    begun: BootInstant,
     /// The term of the lease. It is stored after `ends_us` and loaded before it, so no term is paired with an earlier term's time.
     term: AtomicU64,
     /// The end of the lease, in microseconds after `begun`. Zero if there is no lease.
@@ -62,7 +63,7 @@ pub(crate) struct Lease {
 impl Default for Lease {
     fn default() -> Self {
         Self {
-            begun: Instant::now(),
+            begun: BootInstant::now(),
             term: AtomicU64::new(0),
             ends_us: AtomicU64::new(0),
             withdrawn: AtomicU64::new(0),
@@ -115,10 +116,8 @@ impl Lease {
             && metrics
                 .last_applied
                 .is_some_and(|it| it.leader_id.term == term);
-        // Read this clock first, so that a pause between the two readings shortens the lease.
-        let now = self.begun.elapsed();
         let sent = metrics.last_quorum_acked.filter(|_| serves);
-        let ends = sent.map(|at| (now + length).saturating_sub(at.into_inner().elapsed()));
+        let ends = sent.map(|at| at.into_inner().0 + length - self.begun);
         self.ends_us.store(ends.map_or(0, micros), SeqCst);
         self.term.store(term, SeqCst);
         self.had_other_voters.store(has_others, SeqCst);

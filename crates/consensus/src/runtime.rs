@@ -1,8 +1,12 @@
 //! openraft's runtime: tokio, with tasks that run on the thread that wakes them ([`tidemark_host::eager`]).
+//!
+//! Its clock runs while the machine is suspended, so a leader that wakes up finds that its lease has ended.
 
+use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime as Tokio};
+use tidemark_host::BootInstant;
 use tidemark_host::eager::eager;
 
 #[derive(Debug)]
@@ -12,7 +16,7 @@ impl AsyncRuntime for Runtime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;
-    type Instant = <Tokio as AsyncRuntime>::Instant;
+    type Instant = RaftInstant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
@@ -33,7 +37,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Tokio::sleep_until(deadline)
+        tokio::time::sleep_until(deadline.0.for_timer())
     }
 
     fn timeout<R, F>(duration: Duration, future: F) -> Self::Timeout<R, F>
@@ -47,7 +51,7 @@ impl AsyncRuntime for Runtime {
     where
         F: Future<Output = R> + OptionalSend,
     {
-        Tokio::timeout_at(deadline, future)
+        tokio::time::timeout_at(deadline.0.for_timer(), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
@@ -64,5 +68,59 @@ impl AsyncRuntime for Runtime {
 
     fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
+    }
+}
+
+/// A [`BootInstant`] with the traits that openraft needs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RaftInstant(pub(crate) BootInstant);
+
+impl openraft::Instant for RaftInstant {
+    fn now() -> Self {
+        Self(BootInstant::now())
+    }
+
+    fn checked_add(&self, time: Duration) -> Option<Self> {
+        self.0.checked_add(time).map(Self)
+    }
+
+    fn checked_sub(&self, time: Duration) -> Option<Self> {
+        self.0.checked_sub(time).map(Self)
+    }
+}
+
+impl Add<Duration> for RaftInstant {
+    type Output = Self;
+
+    fn add(self, time: Duration) -> Self {
+        Self(self.0 + time)
+    }
+}
+
+impl AddAssign<Duration> for RaftInstant {
+    fn add_assign(&mut self, time: Duration) {
+        self.0 += time;
+    }
+}
+
+impl Sub<Duration> for RaftInstant {
+    type Output = Self;
+
+    fn sub(self, time: Duration) -> Self {
+        Self(self.0 - time)
+    }
+}
+
+impl SubAssign<Duration> for RaftInstant {
+    fn sub_assign(&mut self, time: Duration) {
+        self.0 -= time;
+    }
+}
+
+impl Sub for RaftInstant {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.0 - earlier.0
     }
 }

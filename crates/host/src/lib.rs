@@ -9,6 +9,7 @@
 //! | a task that runs as long as the node | [`Tasks`] |
 //! | a task that must not wait behind clients | [`ConsensusRuntime`] |
 //! | the time that a request has left | [`Deadline`] |
+//! | a lease, or whatever else must end while the machine is suspended | [`BootInstant`] |
 //! | a time of day that does not jump with the machine's | [`SteadyClock`] |
 //! | pauses between tries | [`Backoff`] |
 //! | a file | [`DiskPath`], whose [`replace`](DiskPath::replace) survives a crash |
@@ -23,6 +24,7 @@
 mod address;
 mod background;
 mod backoff;
+mod boot_instant;
 pub mod budget;
 mod connector;
 mod consensus_runtime;
@@ -48,6 +50,7 @@ mod threads;
 pub use address::{Address, AddressError};
 pub use background::Background;
 pub use backoff::{Backoff, jitter};
+pub use boot_instant::BootInstant;
 pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use consensus_runtime::{ConsensusRuntime, ConsensusThreads};
 pub use credential_text::credential_text;

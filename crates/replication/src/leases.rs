@@ -1,6 +1,8 @@
 //! The read leases that a leader has granted, and the answers that wait for their holders.
 //!
 //! The numbers in the comments are those of the rules in `docs/internals/decisions/0015-read-leases.md`.
+//!
+//! These times are on Tokio's clock, which stops while the machine is suspended. The leader then only honours a lease for longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

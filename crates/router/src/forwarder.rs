@@ -262,6 +262,7 @@ impl Forwarder {
         options: &RequestOptions,
     ) -> Result<Forwarded, ForwardError> {
         let remaining = options.work_deadline()?.limit;
+        options.check_age()?;
         if let Err(refusal) = check_accepted(route.node(), upstream) {
             return Ok(Forwarded::NotRun(Err(refusal)));
         }

@@ -361,6 +361,7 @@ impl<'r, R: Routable> Search<'r, R> {
             return first;
         }
         let mut options = self.options;
+        options.check_age()?;
         if self.doubt.is_some() {
             options.request = self.id;
         }

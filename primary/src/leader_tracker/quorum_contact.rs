@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use fail::fail_point;
 use tidemark_consensus::Consensus;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tidemark_host::BootInstant;
+use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::sabotage;
@@ -34,7 +35,7 @@ pub(crate) fn timeouts_factor() -> u32 {
 
 #[derive(Debug)]
 pub(crate) struct QuorumContact {
-    begun: Instant,
+    begun: BootInstant,
     /// The time of the last contact, in microseconds after `begun`, rounded down. Atomic because every request reads it.
     last_us: AtomicU64,
 }
@@ -43,7 +44,7 @@ impl QuorumContact {
     /// Treats now as the last contact, so a starting node waits for a leader as it would during an election.
     pub(crate) fn new() -> Self {
         Self {
-            begun: Instant::now(),
+            begun: BootInstant::now(),
             last_us: AtomicU64::new(0),
         }
     }

@@ -12,8 +12,9 @@
 //! Messages reach a copy's inbox in the order of their arrival, and an answer counts only once all earlier messages are there. So
 //! callers must read the latest answer (the `Proof`) before the inbox, to see every message that it covers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tidemark_host::BootInstant;
 use tidemark_protocol::Position;
 
 use super::Proof;
@@ -27,14 +28,14 @@ const PACE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct FreshnessTracker {
     /// The number of the connection with the subscription, and the time after which probes count: when `Follow` was queued, or when
     /// the last image ended.
-    followed: Option<(u64, Instant)>,
+    followed: Option<(u64, BootInstant)>,
     gap: Gap,
     /// The position of the last transaction or image that was received.
     received: Option<Position>,
     /// The copy has everything that was committed before this time.
-    complete: Option<Instant>,
+    complete: Option<BootInstant>,
     /// The time when readers last saw a new position, that position, and whether more had been received by then.
-    advanced: Option<(Instant, Position, bool)>,
+    advanced: Option<(BootInstant, Position, bool)>,
     /// See [`super::Forecast::pace`].
     pace: Option<Duration>,
     /// See [`super::Forecast::work`].
@@ -50,7 +51,7 @@ pub(crate) struct FreshnessTracker {
 /// A copy that needed an image, and has not received all that was committed since.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Behind {
-    pub(crate) since: Instant,
+    pub(crate) since: BootInstant,
     /// Whether all replicas are likely to lag on this database, so that `/ready` ignores it: see [`crate::lag`].
     pub(crate) affects_all_replicas: bool,
     had_image: bool,
@@ -73,7 +74,7 @@ enum Gap {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CopyFreshness {
     /// The copy has everything that was committed before this time.
-    pub(crate) complete: Option<Instant>,
+    pub(crate) complete: Option<BootInstant>,
     /// See [`super::Forecast::backlog`].
     pub(crate) backlog: bool,
     /// See [`super::Forecast::pace`].
@@ -95,7 +96,7 @@ impl FreshnessTracker {
     /// Records that the source has asked for hashes.
     pub(crate) fn mark_behind(&mut self, proof: Option<Proof>) {
         let behind = self.behind(proof).unwrap_or_else(|| Behind {
-            since: Instant::now(),
+            since: BootInstant::now(),
             affects_all_replicas: std::mem::take(&mut self.is_new) || self.has_received_all(proof),
             had_image: false,
         });
@@ -133,7 +134,7 @@ impl FreshnessTracker {
 
     /// Records that the `Follow` request is queued on this connection.
     pub(crate) fn followed(&mut self, connection: u64) {
-        self.followed = Some((connection, Instant::now()));
+        self.followed = Some((connection, BootInstant::now()));
     }
 
     pub(crate) fn received(&mut self, position: Position) {
@@ -154,7 +155,7 @@ impl FreshnessTracker {
             if let Some(behind) = &mut self.behind {
                 behind.had_image = true;
             }
-            let now = Instant::now();
+            let now = BootInstant::now();
             self.followed = self.followed.map(|(connection, _)| (connection, now));
         }
     }
@@ -200,7 +201,7 @@ impl FreshnessTracker {
 
     /// Records that readers see `position`.
     pub(crate) fn applied(&mut self, position: Position) {
-        let now = Instant::now();
+        let now = BootInstant::now();
         let more = self
             .received
             .is_some_and(|received| !position.reached(&received));
@@ -292,7 +293,7 @@ mod tests {
     fn proof(connection: u64) -> Proof {
         Proof {
             connection,
-            at: Instant::now(),
+            at: BootInstant::now(),
         }
     }
 
@@ -304,7 +305,11 @@ mod tests {
         tracker
     }
 
-    fn complete(tracker: &mut FreshnessTracker, status: &Status, proof: Proof) -> Option<Instant> {
+    fn complete(
+        tracker: &mut FreshnessTracker,
+        status: &Status,
+        proof: Proof,
+    ) -> Option<BootInstant> {
         tracker.freshness(status, Some(proof)).complete
     }
 
@@ -313,7 +318,7 @@ mod tests {
         let proof = |connection| {
             Some(Proof {
                 connection,
-                at: Instant::now(),
+                at: BootInstant::now(),
             })
         };
         let image = |tracker: &mut FreshnessTracker| {

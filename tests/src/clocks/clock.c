@@ -1,5 +1,6 @@
 /* Comes before the C library in a node's process and has its wall clock go ahead by as many seconds as a file says. The
-   file is mapped, so that it can be changed while the process runs. Nothing here allocates: it is used by allocators. */
+   file's second number is the time that the monotonic clock has missed, as it does while a machine is suspended. The file is mapped, so
+   that it can be changed while the process runs. Nothing here allocates: it is used by allocators. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>
@@ -9,19 +10,21 @@
 #include <time.h>
 #include <unistd.h>
 
-static volatile long long *ahead_s;
+enum { AHEAD_S, SUSPENDED_NS, SETTINGS };
 
-static long long ahead(void) {
-    if (!ahead_s) {
+static volatile long long *settings;
+
+static long long setting(int which) {
+    if (!settings) {
         const char *path = getenv("CLOCK_AHEAD_FILE");
         int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
         if (file < 0) return 0;
-        void *mapped = mmap(0, sizeof *ahead_s, PROT_READ, MAP_SHARED, file, 0);
+        void *mapped = mmap(0, SETTINGS * sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
         close(file);
         if (mapped == MAP_FAILED) return 0;
-        ahead_s = mapped;
+        settings = mapped;
     }
-    return *ahead_s;
+    return settings[which];
 }
 
 #define NS_PER_S 1000000000LL
@@ -36,11 +39,18 @@ __attribute__((constructor)) static void begin(void) {
 }
 
 int clock_gettime(clockid_t clock, struct timespec *to) {
-    long result = syscall(SYS_clock_gettime, clock, to);
-    if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) to->tv_sec += ahead();
-    if (result == 0 && clock == CLOCK_MONOTONIC && fast_from_ns) {
+    long long suspended_ns;
+    long result;
+    /* A thread that is suspended in here must not subtract the suspension from an earlier time. */
+    do {
+        suspended_ns = setting(SUSPENDED_NS);
+        result = syscall(SYS_clock_gettime, clock, to);
+    } while (suspended_ns != setting(SUSPENDED_NS));
+    if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) to->tv_sec += setting(AHEAD_S);
+    if (result == 0 && clock == CLOCK_MONOTONIC) {
         long long ns = to->tv_sec * NS_PER_S + to->tv_nsec;
-        ns += (ns - fast_from_ns) / 10;
+        if (fast_from_ns) ns += (ns - fast_from_ns) / 10;
+        ns -= suspended_ns;
         to->tv_sec = ns / NS_PER_S;
         to->tv_nsec = ns % NS_PER_S;
     }
@@ -49,7 +59,7 @@ int clock_gettime(clockid_t clock, struct timespec *to) {
 
 int gettimeofday(struct timeval *restrict to, void *restrict zone) {
     long result = syscall(SYS_gettimeofday, to, zone);
-    if (result == 0 && to) to->tv_sec += ahead();
+    if (result == 0 && to) to->tv_sec += setting(AHEAD_S);
     return (int)result;
 }
 

@@ -11,9 +11,9 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::NamePath;
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::transfer::spool::SpoolFile;
+use tidemark_host::BootInstant;
 use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Outgoing;
-use tokio::time::Instant;
 
 use super::upload::{link_not_found, parsed, unknown_link};
 use crate::api::Shared;
@@ -27,7 +27,7 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
             return Ok(unknown_link());
         };
         let options = RequestOptions::read(&head.headers)?;
-        let now = Instant::now();
+        let now = BootInstant::now();
         let download = gateway.transfers.state.lock().links.download(secret, now);
         if let Some(download) = download {
             return sent(download).await;

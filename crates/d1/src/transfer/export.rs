@@ -17,8 +17,8 @@ use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
-use tidemark_host::Deadline;
 use tidemark_host::budget::Reservation;
+use tidemark_host::{BootInstant, Deadline};
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::convert::{Conversion, FileFormat, OutputFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
@@ -28,7 +28,6 @@ use tidemark_protocol::{
     Bookmark, DatabaseId, Failure, FailureKind, Freshness, Moment, Operation, node,
 };
 use tidemark_router::forwarder::Effect;
-use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::link_base::{LinkBase, Purpose};
@@ -199,7 +198,7 @@ pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request
             }
             Action::Poll { at } => {
                 let state = gateway.transfers.state.lock();
-                state.exports.named(database, &at, Instant::now())
+                state.exports.named(database, &at, BootInstant::now())
             }
         };
         let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
@@ -224,7 +223,7 @@ fn begin(
     transfers.make_room()?;
     let mut state = transfers.state.lock();
     let permit = Arc::new(transfers.enter()?);
-    let Ok(job) = state.exports.begin(database, (), at, Instant::now()) else {
+    let Ok(job) = state.exports.begin(database, (), at, BootInstant::now()) else {
         return Ok(Err(Busy));
     };
     state.exports.add_message(job, "Starting export...");
@@ -282,7 +281,7 @@ async fn run(
     };
     let outcome = outcome.await;
     drop(permit);
-    let now = Instant::now();
+    let now = BootInstant::now();
     let end = match outcome {
         Ok((file, bookmark)) => {
             info!(%database, bytes = file.bytes(), %bookmark, "export ended");
@@ -374,7 +373,9 @@ async fn write(
             // The permit is held while a SQL thread works, even if no task waits for it any more.
             let _ = &permit;
             let mut state = transfers.state.lock();
-            let is_unpolled = state.exports.is_unpolled(job, UNPOLLED_MAX, Instant::now());
+            let is_unpolled = state
+                .exports
+                .is_unpolled(job, UNPOLLED_MAX, BootInstant::now());
             drop(state);
             if is_unpolled {
                 unpolled.store(true, Ordering::Relaxed);

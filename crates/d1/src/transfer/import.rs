@@ -22,7 +22,7 @@ use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::SpoolFile;
-use tidemark_host::Deadline;
+use tidemark_host::{BootInstant, Deadline};
 use tidemark_protocol::convert::{ConversionReport, SourceFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::failure_texts::import_in_doubt;
@@ -30,7 +30,6 @@ use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId, Retry};
 use tidemark_router::forwarder::Effect;
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::conversion::{implied_source, to_sql};
@@ -145,7 +144,7 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
         let job = match action {
             Action::Poll { at } => {
                 let state = gateway.transfers.state.lock();
-                state.imports.named(database, &at, Instant::now())
+                state.imports.named(database, &at, BootInstant::now())
             }
             Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
                 return Ok(missing_file(&filename, ""));
@@ -202,7 +201,7 @@ fn offer_upload(
 ) -> Result<Response, Failure> {
     let transfers = &gateway.transfers;
     let secret = Secret(gateway.environment.random.bytes16());
-    let now = Instant::now();
+    let now = BootInstant::now();
     let slot = UploadLink {
         database,
         etag,
@@ -234,7 +233,7 @@ fn begin(
     at: Bookmark,
 ) -> Result<StartOutcome, Failure> {
     let transfers = &gateway.transfers;
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut state = transfers.state.lock();
     let is_here = state.links.upload(database, etag, now).is_some();
     match state.imports.find_by_key(database, &etag, now) {
@@ -287,7 +286,7 @@ async fn run(
     };
     // Cap a retry's deadline. Once the first attempt's request id has expired, the retry could import the file twice.
     let until = upload.begun.map_or(JOB_TIMEOUT, |begun| {
-        (begun + DEDUP_TIME_MIN).saturating_duration_since(Instant::now())
+        DEDUP_TIME_MIN.saturating_sub(begun.elapsed())
     });
     let deadline = JOB_TIMEOUT.min(until);
     let bytes = file.bytes();
@@ -367,7 +366,7 @@ async fn run(
             reason
         }
     });
-    state.imports.end(job, end, Instant::now());
+    state.imports.end(job, end, BootInstant::now());
     drop(state);
     gateway.transfers.notify_end();
 }
@@ -382,7 +381,7 @@ async fn convert_and_execute(
     deadline: Duration,
     job: JobId,
 ) -> Result<Imported, Failure> {
-    let begun = Instant::now();
+    let begun = BootInstant::now();
     let name: String = source.name.chars().take(NAME_SHOWN_MAX).collect();
     let located = |converted: &ConversionReport, failure: Failure| Failure {
         message: converted.locate(&name, &failure.message),

@@ -35,8 +35,8 @@ pub(crate) mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidemark_host::BootInstant;
 use tidemark_protocol::DatabaseId;
-use tokio::time::Instant;
 
 use crate::transfer_state::jobs::JobId;
 use crate::transfer_state::{Etag, JobsOf, Transfers};
@@ -62,7 +62,7 @@ fn spawn_job<K: PartialEq + 'static, R: Clone + 'static>(
     let transfers = Arc::clone(transfers);
     let ended = OnDrop(move || {
         let end = Err(ABORTED_MESSAGE.to_owned());
-        jobs(&mut transfers.state.lock()).end(job, end, Instant::now());
+        jobs(&mut transfers.state.lock()).end(job, end, BootInstant::now());
         transfers.notify_end();
     });
     drop(tokio::spawn(async move {

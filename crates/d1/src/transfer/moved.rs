@@ -12,10 +12,9 @@ use futures_util::stream::FuturesUnordered;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::no_database;
 use tidemark_gateway::sql_request::ProbeOutcome;
-use tidemark_host::Deadline;
+use tidemark_host::{BootInstant, Deadline};
 use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Effect;
-use tokio::time::Instant;
 
 use super::routing::route_export;
 use crate::database_call::DatabaseCall;
@@ -36,7 +35,7 @@ pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
 ) -> Result<Response, Failure> {
     let (transfers, options) = (&call.gateway.transfers, &call.options);
     let poll = |database| {
-        let job = jobs(&mut transfers.state.lock()).named(database, at, Instant::now());
+        let job = jobs(&mut transfers.state.lock()).named(database, at, BootInstant::now());
         transfers.poll(jobs, job, options)
     };
     if call.head.headers.contains_key(OWN_JOBS) {

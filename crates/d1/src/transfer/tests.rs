@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use parking_lot::Mutex;
+use tidemark_host::BootInstant;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Epoch, Position, RequestId, Seq, StateChecksum,
 };
-use tokio::time::Instant;
 
 use super::OnDrop;
 use super::link_base::{LinkBase, Purpose};
@@ -37,14 +37,14 @@ fn bookmark() -> Bookmark {
 fn begun(
     jobs: &mut Jobs<u8, &'static str>,
     key: u8,
-    now: Instant,
+    now: BootInstant,
 ) -> crate::transfer_state::jobs::JobId {
     jobs.begin(database(0), key, bookmark(), now).unwrap()
 }
 
 #[test]
 fn result_is_repeated_for_a_while_with_the_same_messages() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     jobs.add_message(job, "a");
@@ -75,7 +75,7 @@ fn result_is_repeated_for_a_while_with_the_same_messages() {
 
 #[test]
 fn second_job_of_a_database_waits_for_the_end_of_the_first() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let first = begun(&mut jobs, 1, now);
     let second = jobs.begin(database(0), 2, bookmark(), now);
@@ -93,7 +93,7 @@ fn second_job_of_a_database_waits_for_the_end_of_the_first() {
 
 #[test]
 fn jobs_from_the_same_state_have_names_and_ends_of_their_own() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let first = begun(&mut jobs, 1, now);
     jobs.end(first, Ok("first"), now);
@@ -110,7 +110,7 @@ fn jobs_from_the_same_state_have_names_and_ends_of_their_own() {
 
 #[test]
 fn unfetched_result_is_forgotten() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     jobs.end(job, Ok("done"), now);
@@ -123,7 +123,7 @@ fn unfetched_result_is_forgotten() {
 
 #[test]
 fn unfetched_results_are_bounded() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let ids: Vec<_> = (0..17)
         .map(|_| {
@@ -138,7 +138,7 @@ fn unfetched_results_are_bounded() {
 
 #[test]
 fn job_whose_work_panics_ends() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let jobs = Mutex::new(Jobs::default());
     let job = begun(&mut jobs.lock(), 1, now);
     let work = || {
@@ -151,7 +151,7 @@ fn job_whose_work_panics_ends() {
 
 #[test]
 fn unpolled_job_is_noticed() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     assert!(!jobs.is_unpolled(job, SECOND, now + SECOND));
@@ -162,7 +162,7 @@ fn unpolled_job_is_noticed() {
 
 #[test]
 fn unread_messages_are_bounded() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let job = begun(&mut jobs, 1, now);
     for number in 0..500 {
@@ -173,7 +173,7 @@ fn unread_messages_are_bounded() {
     assert_eq!(status.messages.last().unwrap(), "499");
 }
 
-fn slot(etag: u8, expires: Instant) -> UploadLink {
+fn slot(etag: u8, expires: BootInstant) -> UploadLink {
     UploadLink {
         database: database(0),
         etag: Etag([etag; 16]),
@@ -187,7 +187,7 @@ fn request(number: u8) -> RequestId {
 
 #[test]
 fn links_and_files_last_until_their_time() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let (end, secret) = (now + SECOND, Secret([1; 16]));
     let mut links = Links::default();
     links.add_upload_link(secret, slot(1, end), now);
@@ -218,7 +218,7 @@ fn links_and_files_last_until_their_time() {
 
 #[test]
 fn second_upload_of_a_file_leaves_the_first_with_its_request() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let slot = slot(1, now + SECOND);
     let mut links = Links::default();
     for number in 1..=2 {
@@ -241,7 +241,7 @@ fn second_upload_of_a_file_leaves_the_first_with_its_request() {
 
 #[test]
 fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let slot = slot(1, now + 10 * RETRY_WINDOW);
     let mut links = Links::default();
     let upload = Upload {
@@ -267,7 +267,7 @@ fn file_whose_import_began_keeps_its_request_and_goes_before_that_is_forgotten()
 
 #[test]
 fn oldest_link_makes_room() {
-    let now = Instant::now();
+    let now = BootInstant::now();
     let mut links = Links::<()>::default();
     let secret = |number: u16| {
         let mut bytes = [0; 16];

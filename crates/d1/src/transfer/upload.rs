@@ -22,13 +22,14 @@ use tidemark_gateway::http::paths::NamePath;
 use tidemark_gateway::http::{envelope, header};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::transfer::spool::{Spool, SpoolFile, SpoolWriter};
+use tidemark_host::BootInstant;
 use tidemark_host::budget::Reservation;
 use tidemark_protocol::d1::{ErrorItem, malformed};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Health};
 use tidemark_router::DatabaseRoute;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
 use crate::api::{D1Gateway, Shared};
 use crate::transfer_state::links::{Upload, UploadLink};
@@ -84,7 +85,11 @@ fn destination<'g>(
     let options = RequestOptions::read(&head.headers)?;
     let node = &*gateway.health;
     let transfers = &gateway.transfers;
-    let slot = transfers.state.lock().links.slot(secret, Instant::now());
+    let slot = transfers
+        .state
+        .lock()
+        .links
+        .slot(secret, BootInstant::now());
     match slot {
         Some(slot) => Ok(Destination::Here(slot, transfers.receive()?)),
         None if options.forwarded || route.upstream().is_none() => {
@@ -197,10 +202,12 @@ async fn receive_file(
         }
         run_blocking(move || receiving.take(&batch)?.finish(etag)).await
     };
-    let read = timeout_at(slot.expires, read).await.unwrap_or_else(|_| {
-        let text = "the link expired before the upload was complete";
-        Err(Failure::new(FailureKind::Deadline, text))
-    });
+    let read = timeout_at(slot.expires.for_timer(), read)
+        .await
+        .unwrap_or_else(|_| {
+            let text = "the link expired before the upload was complete";
+            Err(Failure::new(FailureKind::Deadline, text))
+        });
     let late = |failure: &Failure| failure.kind == FailureKind::Deadline;
     if read.as_ref().is_err_and(|failure| !late(failure)) {
         // Drain the body, or a client that does not read while it sends would miss the error.

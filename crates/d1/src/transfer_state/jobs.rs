@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tidemark_host::BootInstant;
 use tidemark_protocol::{Bookmark, DatabaseId};
-use tokio::time::Instant;
 
 /// How long an unfetched result is kept.
 pub(crate) const RESULT_TTL: Duration = Duration::from_secs(600);
@@ -42,16 +42,16 @@ struct Job<K, R> {
     key: K,
     at: String,
     unread: Vec<String>,
-    polled: Instant,
+    polled: BootInstant,
     end: Option<End<R>>,
 }
 
 #[derive(Debug)]
 struct End<R> {
     outcome: Result<R, String>,
-    ended: Instant,
+    ended: BootInstant,
     /// The time when a client first fetched the result.
-    fetched: Option<Instant>,
+    fetched: Option<BootInstant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +84,7 @@ impl<K, R> Default for Jobs<K, R> {
 }
 
 impl<K, R> Job<K, R> {
-    fn is_known(&self, now: Instant) -> bool {
+    fn is_known(&self, now: BootInstant) -> bool {
         self.end.as_ref().is_none_or(|end| {
             let repeated = end
                 .fetched
@@ -109,7 +109,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         database: DatabaseId,
         key: K,
         at: Bookmark,
-        now: Instant,
+        now: BootInstant,
     ) -> Result<JobId, Busy> {
         if self.is_running(database) {
             return Err(Busy);
@@ -157,7 +157,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         &self,
         database: DatabaseId,
         key: &K,
-        now: Instant,
+        now: BootInstant,
     ) -> Option<(JobId, Stage)> {
         let jobs = self.of.get(&database)?.iter().rev();
         let mut jobs = jobs.filter(|job| job.key == *key && job.is_known(now));
@@ -168,7 +168,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
     }
 
     /// Returns the job for which a client was given this bookmark.
-    pub(crate) fn named(&self, database: DatabaseId, at: &str, now: Instant) -> Option<JobId> {
+    pub(crate) fn named(&self, database: DatabaseId, at: &str, now: BootInstant) -> Option<JobId> {
         let mut jobs = self.of.get(&database)?.iter();
         let job = jobs.find(|job| job.at == at && job.is_known(now))?;
         let number = job.number;
@@ -185,7 +185,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
     }
 
     /// Ends a job, unless it has ended already.
-    pub(crate) fn end(&mut self, id: JobId, outcome: Result<R, String>, now: Instant) {
+    pub(crate) fn end(&mut self, id: JobId, outcome: Result<R, String>, now: BootInstant) {
         if let Some(job) = self.get(id).filter(|job| job.end.is_none()) {
             job.end = Some(End {
                 outcome,
@@ -196,12 +196,12 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
     }
 
     /// Whether no client has polled the job for this long.
-    pub(crate) fn is_unpolled(&mut self, id: JobId, since: Duration, now: Instant) -> bool {
+    pub(crate) fn is_unpolled(&mut self, id: JobId, since: Duration, now: BootInstant) -> bool {
         self.get(id).is_none_or(|job| job.polled + since < now)
     }
 
     /// Returns the status of a job. Once it has ended, every poll gets the same messages.
-    pub(crate) fn poll(&mut self, id: JobId, now: Instant) -> Option<JobStatus<R>> {
+    pub(crate) fn poll(&mut self, id: JobId, now: BootInstant) -> Option<JobStatus<R>> {
         let job = self.get(id).filter(|job| job.is_known(now))?;
         job.polled = now;
         let at = job.at.clone();

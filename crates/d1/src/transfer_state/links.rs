@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use tidemark_host::BootInstant;
 use tidemark_protocol::{DatabaseId, RequestId, Retry};
-use tokio::time::Instant;
 
 use super::{Etag, RETRY_WINDOW, Secret};
 
@@ -19,7 +19,7 @@ pub(crate) struct Links<F> {
     slots: HashMap<Secret, UploadLink>,
     uploads: HashMap<(DatabaseId, Etag), Upload<F>>,
     /// Each download, and when it was last fetched.
-    downloads: HashMap<Secret, (Download<F>, Option<Instant>)>,
+    downloads: HashMap<Secret, (Download<F>, Option<BootInstant>)>,
 }
 
 /// The file that may be uploaded at a link, and the link's expiry.
@@ -27,7 +27,7 @@ pub(crate) struct Links<F> {
 pub(crate) struct UploadLink {
     pub(crate) database: DatabaseId,
     pub(crate) etag: Etag,
-    pub(crate) expires: Instant,
+    pub(crate) expires: BootInstant,
 }
 
 /// A file that was uploaded and is not imported yet.
@@ -37,10 +37,10 @@ pub(crate) struct Upload<F> {
     /// The request id of the file's import, so that a retry takes effect only once.
     pub(crate) request: RequestId,
     /// The time when its import was first tried.
-    pub(crate) begun: Option<Instant>,
+    pub(crate) begun: Option<BootInstant>,
     /// The age of the first try that may have run, if there was one. D1's clients do not send it with a retry.
     pub(crate) retry: Option<Retry>,
-    pub(crate) expires: Instant,
+    pub(crate) expires: BootInstant,
 }
 
 /// A file that may be fetched.
@@ -50,7 +50,7 @@ pub(crate) struct Download<F> {
     pub(crate) name: String,
     /// The name under which a browser saves the file.
     pub(crate) title: String,
-    pub(crate) expires: Instant,
+    pub(crate) expires: BootInstant,
 }
 
 impl<F> Default for Links<F> {
@@ -64,7 +64,7 @@ impl<F> Default for Links<F> {
 }
 
 impl<F: Clone> Links<F> {
-    pub(crate) fn add_upload_link(&mut self, secret: Secret, slot: UploadLink, now: Instant) {
+    pub(crate) fn add_upload_link(&mut self, secret: Secret, slot: UploadLink, now: BootInstant) {
         self.expire(now);
         if self.slots.len() >= UPLOAD_LINKS_MAX {
             let oldest = self.slots.iter().min_by_key(|(_, slot)| slot.expires);
@@ -75,7 +75,7 @@ impl<F: Clone> Links<F> {
         self.slots.insert(secret, slot);
     }
 
-    pub(crate) fn slot(&mut self, secret: Secret, now: Instant) -> Option<UploadLink> {
+    pub(crate) fn slot(&mut self, secret: Secret, now: BootInstant) -> Option<UploadLink> {
         self.expire(now);
         self.slots.get(&secret).copied()
     }
@@ -94,7 +94,7 @@ impl<F: Clone> Links<F> {
         &mut self,
         database: DatabaseId,
         etag: Etag,
-        now: Instant,
+        now: BootInstant,
     ) -> Option<Upload<F>> {
         self.expire(now);
         self.uploads.get(&(database, etag)).cloned()
@@ -107,7 +107,7 @@ impl<F: Clone> Links<F> {
         database: DatabaseId,
         etag: Etag,
         named: Option<RequestId>,
-        now: Instant,
+        now: BootInstant,
     ) -> Option<Upload<F>> {
         self.expire(now);
         let upload = self.uploads.get_mut(&(database, etag))?;
@@ -149,7 +149,7 @@ impl<F: Clone> Links<F> {
         self.downloads.insert(secret, (download, None));
     }
 
-    pub(crate) fn download(&mut self, secret: Secret, now: Instant) -> Option<Download<F>> {
+    pub(crate) fn download(&mut self, secret: Secret, now: BootInstant) -> Option<Download<F>> {
         self.expire(now);
         let (download, fetched) = self.downloads.get_mut(&secret)?;
         *fetched = Some(now);
@@ -165,7 +165,7 @@ impl<F: Clone> Links<F> {
     }
 
     /// Makes all downloads and all uploads that are not yet being imported expire by `latest`.
-    pub(crate) fn expire_by(&mut self, latest: Instant) {
+    pub(crate) fn expire_by(&mut self, latest: BootInstant) {
         let uploads = self.uploads.values_mut().filter(|it| it.begun.is_none());
         let downloads = self.downloads.values_mut().map(|(it, _)| &mut it.expires);
         for expires in uploads.map(|it| &mut it.expires).chain(downloads) {
@@ -183,7 +183,7 @@ impl<F: Clone> Links<F> {
     }
 
     /// Removes expired links and files.
-    pub(crate) fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: BootInstant) {
         self.slots.retain(|_, slot| now < slot.expires);
         self.uploads.retain(|_, upload| now < upload.expires);
         self.downloads

@@ -14,9 +14,10 @@ use serde_json::value::RawValue;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_gateway::transfer::{LONG_POLL_TIMEOUT, TransferResources};
+use tidemark_host::BootInstant;
 use tidemark_protocol::Failure;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{sleep_until, timeout_at};
 
 use self::converter::Converter;
 use self::jobs::{JobId, JobStatus, Jobs};
@@ -86,14 +87,17 @@ impl Transfers {
         options: &RequestOptions,
     ) -> Result<Option<JobStatus<R>>, Failure> {
         let Some(job) = job else { return Ok(None) };
-        let until = Instant::now() + LONG_POLL_TIMEOUT.min(options.remaining()? / 2);
+        let until = BootInstant::now() + LONG_POLL_TIMEOUT.min(options.remaining()? / 2);
         let mut ended = self.ended.subscribe();
         while jobs(&mut self.state.lock()).runs(job) {
-            if timeout_at(until, ended.changed()).await.is_err() {
+            if timeout_at(until.for_timer(), ended.changed())
+                .await
+                .is_err()
+            {
                 break;
             }
         }
-        Ok(jobs(&mut self.state.lock()).poll(job, Instant::now()))
+        Ok(jobs(&mut self.state.lock()).poll(job, BootInstant::now()))
     }
 
     pub(crate) fn notify_end(&self) {
@@ -108,7 +112,7 @@ impl Transfers {
         let links = &mut self.state.lock().links;
         while spool.is_half_full() && links.evict_oldest_fetched() {}
         spool.check_room().map_err(|error| {
-            let latest = Instant::now() + GRACE_PERIOD;
+            let latest = BootInstant::now() + GRACE_PERIOD;
             links.expire_by(latest);
             self.expire_later(latest);
             error.into()
@@ -116,13 +120,13 @@ impl Transfers {
     }
 
     /// Removes expired files at `at`, even if no further request comes.
-    pub(crate) fn expire_later(self: &Arc<Self>, at: Instant) {
+    pub(crate) fn expire_later(self: &Arc<Self>, at: BootInstant) {
         let transfers = Arc::downgrade(self);
         // The task is detached. It ends by itself, and every request does the same cleanup.
         drop(tokio::spawn(async move {
-            sleep_until(at).await;
+            sleep_until(at.for_timer()).await;
             if let Some(transfers) = transfers.upgrade() {
-                transfers.state.lock().links.expire(Instant::now());
+                transfers.state.lock().links.expire(BootInstant::now());
             }
         }));
     }

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
-use tidemark_host::Deadline;
+use tidemark_host::{BootInstant, Deadline};
 use tidemark_protocol::contract::{
     DEADLINE_DEFAULT, DEADLINE_MAX, LONG_WORK_MAX, ReadHeader, ReadWishError,
 };
@@ -21,6 +21,7 @@ const HEADER_PREFIX: &str = "tidemark-";
 /// What the headers of one request ask for.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestOptions {
+    pub arrived: BootInstant,
     pub deadline: Deadline,
     pub read: ReadContract,
     pub freshness: Freshness,
@@ -75,6 +76,7 @@ impl RequestOptions {
             .any(|name| name.as_str().starts_with(HEADER_PREFIX))
         {
             return Ok(Self {
+                arrived: BootInstant::now(),
                 deadline: Deadline::after(time),
                 read: session.unwrap_or_default(),
                 freshness: Freshness::default(),
@@ -108,6 +110,7 @@ impl RequestOptions {
             return Err(invalid(headers::REQUEST_ID, "the nil UUID names nothing"));
         }
         Ok(Self {
+            arrived: BootInstant::now(),
             deadline: Deadline::after(deadline),
             read,
             freshness,
@@ -156,6 +159,13 @@ impl RequestOptions {
             true => Deadline::after(LONG_WORK_MAX),
             false => left,
         })
+    }
+
+    /// Fails if the request is too old for another try, which could take effect a second time. The deadline does not rule that out,
+    /// because it stands still while the machine is suspended.
+    pub(crate) fn check_age(&self) -> Result<(), Failure> {
+        let age_ms = u64::try_from(self.arrived.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Retry { age_ms, sent_ms: 0 }.check(0, Retry::SENT_AGE_MAX)
     }
 
     /// Waits for `work` until the deadline. `work` must be read-only, because the timeout error reports that nothing ran.
@@ -252,4 +262,19 @@ fn value_text<'h>(value: Option<&'h HeaderValue>, name: &str) -> Result<Option<&
 
 fn invalid(name: &str, reason: impl std::fmt::Display) -> Failure {
     Failure::bad_request(format!("Invalid header: {name} => {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_has_outlasted_its_id_is_not_tried_again() {
+        let options = RequestOptions::read(&HeaderMap::new()).expect("there are no headers");
+        tokio::time::advance(DEADLINE_MAX).await;
+        assert_eq!(options.check_age(), Ok(()));
+        tokio::time::advance(Retry::SENT_AGE_MAX).await;
+        let kind = options.check_age().map_err(|failure| failure.kind);
+        assert_eq!(kind, Err(FailureKind::Unknown));
+    }
 }

@@ -113,6 +113,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         reads: args.reads || args.cut_holder.is_some(),
         cut_holder: args.cut_holder,
     };
+    tidemark_host::BootInstant::ignore_suspensions();
     let simulated = mad_turmoil::time::SimClocksGuard::init();
     // Use a fresh thread, for determinism: the main thread's random state depends on the environment.
     let running = std::thread::spawn(move || run(seed, &options));

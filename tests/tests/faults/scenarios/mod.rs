@@ -31,6 +31,7 @@ mod restarts;
 mod sabotage;
 mod segments;
 mod storm;
+mod suspended_machine;
 mod transactions;
 
 /// The timeout for each wait, under load on a busy machine.
