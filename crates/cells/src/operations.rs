@@ -222,7 +222,8 @@ impl Operations {
             return self.send(cell, step, limit).await;
         };
         cluster.confirm(term, Deadline::after(HOME_TIMEOUT)).await?;
-        serde_json::from_value(self.run_step(term, step).await?).map_err(malformed)
+        let result = self.run_step(term, step).await;
+        serde_json::from_value(cluster.ok_unless_replaced(result).await?).map_err(malformed)
     }
 
     /// Sends a `Step` request over the network to a cell's recorded voters, even if this node belongs to that cell.

@@ -69,6 +69,18 @@ impl Cluster {
         term.filter(|_| self.check.has_passed(term))
     }
 
+    /// Returns the result of another node's request, unless the cell was replaced meanwhile. A cell that waits to rejoin serves
+    /// nothing yet, and must answer the steps of its rejoin at once.
+    pub(crate) async fn ok_unless_replaced<T>(
+        &self,
+        result: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match self.awaits_rejoin() {
+            true => result,
+            false => self.check.ok_unless_replaced(result).await,
+        }
+    }
+
     /// Returns the term in which this node serves, or waits to rejoin.
     pub(crate) fn leader_term(&self) -> Option<Term> {
         self.serving().or(*self.rejoining.borrow())

@@ -136,7 +136,7 @@ impl Cluster {
         {
             return elsewhere();
         }
-        match work(term).await {
+        match self.ok_unless_replaced(work(term).await).await {
             Err(_) if serving() != Some(term) => elsewhere(),
             result => reply(result),
         }

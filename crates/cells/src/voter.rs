@@ -6,6 +6,8 @@ use tidemark_host::Deadline;
 use tidemark_protocol::{NodeId, Position, Term};
 use tokio::sync::watch;
 
+use crate::check::ReplacementCheck;
+
 /// One voter of a cell.
 #[async_trait]
 pub trait Voter: Tables {
@@ -17,6 +19,9 @@ pub trait Voter: Tables {
 
     /// Confirms that this node still leads in `term`, by the lease or by a majority.
     async fn confirm(&self, term: Term, deadline: Deadline) -> bool;
+
+    /// Returns the check that no recovered cell has replaced this one.
+    fn replacement_check(&self) -> &ReplacementCheck;
 
     /// Watches the position at which the catalogue in memory was read. It changes after the catalogue does.
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>>;

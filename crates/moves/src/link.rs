@@ -149,8 +149,8 @@ impl Leader {
     async fn dispatch(&self, question: MoveRequest, output: &Output) -> Result<(), Failure> {
         let (attempt, hashes) = (question.attempt, question.hashes);
         let answer = match question.ask {
-            RequestKind::Offer { from, entry } => self.on_offer(attempt, from, &entry).await?,
-            RequestKind::State => self.read_outcome(attempt).await?,
+            RequestKind::Offer { from, entry } => self.on_offer(attempt, from, &entry).await,
+            RequestKind::State => self.read_outcome(attempt).await,
             RequestKind::Pages {
                 base,
                 wish,
@@ -163,8 +163,9 @@ impl Leader {
             RequestKind::Done {
                 position,
                 catalogue,
-            } => self.on_done(attempt, position, catalogue).await?,
+            } => self.on_done(attempt, position, catalogue).await,
         };
-        output.answer(&answer).await
+        let answer = self.voter.replacement_check().ok_unless_replaced(answer);
+        output.answer(&answer.await?).await
     }
 }

@@ -298,12 +298,14 @@ impl Leader {
         self.write(vec![no_op()]).await
     }
 
-    /// Fails unless this node still leads. Success shows that no other leader has changed what this node read earlier.
+    /// Fails unless this node still leads, and its cell was not replaced. Success shows that no other leader has changed what this
+    /// node read earlier.
     pub(crate) async fn confirm(&self) -> Result<(), Failure> {
         let leads = self
             .voter
             .confirm(self.term, Deadline::after(CONFIRM_TIMEOUT));
-        leads.await.then_some(()).ok_or_else(not_leading)
+        let decides = leads.await && self.voter.replacement_check().passes(None).await;
+        decides.then_some(()).ok_or_else(not_leading)
     }
 }
 

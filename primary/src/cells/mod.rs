@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use prometheus_client::registry::Registry;
 use tidemark_catalogue::{Catalogue, Tables, WriteOutcome};
-use tidemark_cells::{Cluster, ClusterConfig, OwnCell, Voter};
+use tidemark_cells::{Cluster, ClusterConfig, OwnCell, ReplacementCheck, Voter};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, LocalId, NodeId, Position, RequestId, Statement, Term, Value};
@@ -87,6 +87,10 @@ impl Voter for CatalogueView {
         let consensus = &self.tracker.consensus;
         let confirmed = consensus.confirm_by_lease(deadline.remaining()).await;
         confirmed.is_ok() && consensus.fence().holds(term)
+    }
+
+    fn replacement_check(&self) -> &ReplacementCheck {
+        &self.tracker.check
     }
 
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {

@@ -1,7 +1,7 @@
 //! Makes answers wait for the replicas that read a `global` database under a lease.
 //!
-//! Every answer of a database's writer passes [`Leader::await_holders`]. `docs/internals/decisions/0015-read-leases.md` has
-//! the rules.
+//! Every answer of a database's writer passes [`Leader::await_holders`] on its way out ([`super::exit`]).
+//! `docs/internals/decisions/0015-read-leases.md` has the rules.
 
 use tidemark_host::Deadline;
 use tidemark_protocol::lease::LeaseNote;
@@ -13,17 +13,13 @@ use crate::failures::unknown;
 use crate::sabotage;
 
 impl Leader<'_> {
-    /// Waits until no read can miss the state that an answer is based on. `outcome` has that state, or the request's failure.
-    pub(crate) async fn await_holders(
+    /// Waits until no read can miss the state that an answer is based on. Without a position, that is the newest committed state.
+    pub(super) async fn await_holders(
         &self,
         database: LocalId,
-        outcome: Result<Position, &Failure>,
+        position: Option<Position>,
         call: &Call,
     ) -> Result<Option<LeaseNote>, Failure> {
-        // No other failure depends on the content, or reports an earlier commit.
-        if outcome.is_err_and(|it| !matches!(it.kind, FailureKind::Sql | FailureKind::BadRequest)) {
-            return Ok(None);
-        }
         // The state may be the commit of a later leader, whose holders this node does not know.
         if !self.consensus.fence().holds(self.term) && self.is_global(database) {
             return Err(unknown(call.request, "this node lost its lead"));
@@ -32,10 +28,10 @@ impl Leader<'_> {
         if !leases.is_used() || sabotage::answers_before_holders() {
             return Ok(None);
         }
-        let wait = match outcome {
-            Ok(position) => leases.announce(database, Some(position), call.ticket),
-            // A failure has no bookmark, so the forwarding replica must confirm too.
-            Err(_) => leases.announce(database, self.databases.newest_committed(database), None),
+        let wait = match position {
+            Some(_) => leases.announce(database, position, call.ticket),
+            // The answer has no bookmark, so the forwarding replica must confirm too.
+            None => leases.announce(database, self.databases.newest_committed(database), None),
         };
         let Some(wait) = wait else { return Ok(None) };
         let waited = Box::pin(Deadline::of(call).timeout(wait.finish())).await;
@@ -80,6 +76,11 @@ impl Leader<'_> {
         }
         written
     }
+}
+
+/// Whether a failure may depend on a database's content, or report an earlier commit.
+pub(super) fn depends_on_content(failure: &Failure) -> bool {
+    matches!(failure.kind, FailureKind::Sql | FailureKind::BadRequest)
 }
 
 #[cfg(test)]

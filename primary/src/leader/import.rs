@@ -8,8 +8,8 @@ use tidemark_protocol::env::StoredFile;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind};
 
-use super::Leader;
-use crate::failures::{not_leading, within};
+use super::{Leader, LeaderError, Pending};
+use crate::failures::within;
 
 impl Leader<'_> {
     pub(crate) async fn import(
@@ -17,23 +17,26 @@ impl Leader<'_> {
         database: DatabaseId,
         file: Arc<dyn StoredFile>,
         call: Call,
-    ) -> Result<Answer, Failure> {
+    ) -> Pending<Answer> {
+        let ran = self.run_import(database, file, call).await;
+        ran.unwrap_or_else(Pending::from)
+    }
+
+    async fn run_import(
+        &self,
+        database: DatabaseId,
+        file: Arc<dyn StoredFile>,
+        call: Call,
+    ) -> Result<Pending<Answer>, LeaderError> {
         let deadline = Deadline::of(&call);
         let request = call.request.expect("an import has an id");
         let (catalogue, handle) = within(deadline, self.open(database, deadline)).await??;
         self.check_not_written_before(&handle, Some(request))
             .await?;
         let file = within(deadline, self.open_sql(file)).await??;
-        let written = handle.import(file, call, self.term, deadline);
-        let written = written.await;
-        let outcome = written.as_ref().map(|it| it.position);
-        self.await_holders(handle.id(), outcome, &call).await?;
-        let written = written?;
-        // Without a commit, nothing proves yet that this node still leads.
-        if !written.wrote && !self.confirm_or_time_out(deadline).await? {
-            return Err(not_leading());
-        }
-        Ok(written.into_answer(catalogue.bookmark_key(), handle.id()))
+        let written = handle.import(file, call, self.term, deadline).await;
+        let pending = Pending::of_writer(handle.id(), written);
+        Ok(pending.map(|written| written.into_answer(catalogue.bookmark_key(), handle.id())))
     }
 
     /// Reads the whole file once, to check its encoding.

@@ -2,13 +2,22 @@
 
 use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{Action, EndReason, Step, StepResult};
-use tidemark_protocol::{Call, Failure};
 
-use super::Leader;
+use super::holders::depends_on_content;
+use super::{Leader, LeaderError, Pending};
 use crate::pipeline::{StepOutcome, StepRunner, WriteResult};
 
 impl Leader<'_> {
-    pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Result<StepResult, Failure> {
+    pub(crate) async fn step(&self, step: Step, deadline: Deadline) -> Pending<StepResult> {
+        let ran = self.run_step(step, deadline).await;
+        ran.unwrap_or_else(Pending::from)
+    }
+
+    async fn run_step(
+        &self,
+        step: Step,
+        deadline: Deadline,
+    ) -> Result<Pending<StepResult>, LeaderError> {
         // This waits until a new branch has its pages. A reader may stay for minutes, and would block the checkpoints of the origin.
         let (catalogue, handle) = self.open(step.database, deadline).await?;
         if step.action != Action::RollBack {
@@ -28,47 +37,42 @@ impl Leader<'_> {
         let outcome = match step.action {
             Action::Begin { mode } => {
                 let after = self.check_bookmark(&catalogue, &handle, step.read, deadline);
-                match after.await? {
-                    Some(after) => runner.begin(mode, after).await,
-                    None => Ok(StepOutcome::NotLeading),
-                }
+                runner.begin(mode, after.await?).await
             }
             Action::Run(run) => runner.run(step.call.rights, run).await,
             Action::Commit => runner.commit().await,
             Action::RollBack => runner.roll_back().await,
         };
-        if let Ok(StepOutcome::Refused { failure, .. }) | Err(failure) = &outcome {
-            self.await_holders(handle.id(), Err(failure), &step.call)
-                .await?;
-        }
-        Ok(match outcome? {
-            StepOutcome::Done(rendered, position) => {
+        // The runner confirms the term when a transaction takes its snapshot or the write lock. That holds for its later steps too.
+        let confirmed = |result| Pending::confirmed(Ok(result));
+        let database = handle.id();
+        Ok(match outcome {
+            Ok(StepOutcome::Done(rendered, position)) => {
                 // `of_read` also suits a COMMIT, because an answer does not show whether its request wrote.
                 let result = WriteResult::of_read(rendered, position);
-                let mut answer = result.into_answer(catalogue.bookmark_key(), handle.id());
-                if commits {
-                    answer.lease = self
-                        .await_holders(handle.id(), Ok(position), &step.call)
-                        .await?;
+                let answer = result.into_answer(catalogue.bookmark_key(), database);
+                let pending = confirmed(StepResult::Answer(answer));
+                match commits {
+                    true => pending.showing(database, Some(position)),
+                    false => pending,
                 }
-                StepResult::Answer(answer)
             }
-            StepOutcome::Refused { failure, is_open } => StepResult::Refused { failure, is_open },
-            StepOutcome::Ended(reason) => {
-                if reason == EndReason::Committed
-                    && let Some(position) = self.databases.newest_committed(handle.id())
-                {
-                    // This answer has no bookmark, so the forwarding replica must confirm too.
-                    let call = Call {
-                        ticket: None,
-                        ..step.call
-                    };
-                    self.await_holders(handle.id(), Ok(position), &call).await?;
+            Ok(StepOutcome::Refused { failure, is_open }) => {
+                let shows_content = depends_on_content(&failure);
+                let pending = confirmed(StepResult::Refused { failure, is_open });
+                match shows_content {
+                    true => pending.showing(database, None),
+                    false => pending,
                 }
-                StepResult::Ended(reason)
             }
-            StepOutcome::OutOfOrder => StepResult::OutOfOrder,
-            StepOutcome::NotLeading => StepResult::Forward(self.tracker.forward()?),
+            Ok(StepOutcome::Ended(reason @ EndReason::Committed)) => {
+                confirmed(StepResult::Ended(reason)).showing(database, None)
+            }
+            // A later leader may have begun or committed a transaction that this node does not know.
+            Ok(StepOutcome::Ended(reason)) => Pending::unconfirmed(Ok(StepResult::Ended(reason))),
+            Ok(StepOutcome::OutOfOrder) => Pending::unconfirmed(Ok(StepResult::OutOfOrder)),
+            Ok(StepOutcome::NotLeading) => return Err(LeaderError::NotLeading),
+            Err(failure) => Pending::unconfirmed(Err(failure)).showing(database, None),
         })
     }
 }

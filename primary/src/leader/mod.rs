@@ -6,7 +6,7 @@
 //! - A write carries the term, and the writer and Raft reject it in any other term.
 //! - Before an answer that involves no commit, leadership is confirmed, by the lease or by a majority.
 //!
-//! [`start`] prepares a term, and [`query`] is the path of most requests.
+//! [`start`] prepares a term, [`query`] is the path of most requests, and every answer leaves through [`exit`].
 
 mod admin;
 mod branch;
@@ -14,6 +14,7 @@ mod compare;
 mod create;
 mod embedded;
 pub(crate) mod erase;
+mod exit;
 mod holders;
 mod import;
 mod index_advice;
@@ -47,7 +48,7 @@ use tokio::time::timeout;
 use crate::catalogue::CatalogueView;
 use crate::config::PrimaryConfig;
 use crate::databases::Databases;
-use crate::failures::timed_out;
+use crate::failures::{not_leading, timed_out};
 use crate::history::PastStates;
 use crate::leader_tracker::LeaderTracker;
 use crate::membership::Membership;
@@ -55,6 +56,7 @@ use crate::pipeline::{DatabaseHandle, PipelineContext, WriteResult};
 use crate::recovered_cell::RESTORED_FILE;
 
 pub(crate) use self::embedded::pull_timed_out;
+pub(crate) use self::exit::Pending;
 
 /// The parts of a voter that it uses while it leads, and the leader state that outlasts a term.
 #[derive(Debug)]
@@ -141,6 +143,24 @@ impl LeaderResources {
     }
 }
 
+/// Why the leader gives no answer to a request.
+#[derive(Debug, PartialEq, Eq, derive_more::From)]
+pub(crate) enum LeaderError {
+    /// This node may no longer lead. The request has had no effect, so another node can run it.
+    NotLeading,
+    #[from]
+    Failed(Failure),
+}
+
+impl From<LeaderError> for Failure {
+    fn from(error: LeaderError) -> Self {
+        match error {
+            LeaderError::NotLeading => not_leading(),
+            LeaderError::Failed(failure) => failure,
+        }
+    }
+}
+
 /// This node as the leader of one term.
 #[derive(Clone, Copy, derive_more::Deref)]
 pub(crate) struct Leader<'a> {
@@ -186,7 +206,10 @@ impl Leader<'_> {
 
     /// Like [`Self::confirm_by_quorum`], but a lone voter does not ask, and a passed deadline is a failure.
     pub(crate) async fn confirm_or_time_out(&self, deadline: Deadline) -> Result<bool, Failure> {
-        let leads = !self.consensus.has_other_voters() || self.confirm_by_quorum(deadline).await;
+        let leads = match self.consensus.has_other_voters() {
+            true => self.confirm_by_quorum(deadline).await,
+            false => self.consensus.fence().holds(self.term),
+        };
         or_timed_out(leads, deadline)
     }
 

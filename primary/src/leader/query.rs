@@ -4,12 +4,13 @@
 //! 2. It checks that the request's bookmark, the last state that the client saw, is a state of this database.
 //! 3. Unless the statements are known to write, it confirms that it still leads, as strictly as the request asks for.
 //! 4. It runs the statements on a reader. If SQLite reports that they only read, the request is done.
-//! 5. Otherwise the writer runs them ([`crate::pipeline`]). Their commit proves that this node leads. If they wrote nothing, a
-//!    majority must confirm the leadership.
-//! 6. The writer's answer waits for the holders of read leases ([`super::holders`]).
+//! 5. Otherwise the writer runs them ([`crate::pipeline`]).
+//! 6. The answer leaves through [`super::exit`]. A commit proves that this node leads. If the writer wrote nothing, a majority must
+//!    confirm that.
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::epoch_ends::{AncestryQuery, lost_bookmark};
 use tidemark_engine::ReadError;
@@ -26,7 +27,7 @@ use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
 use tokio::time::Instant;
 
-use super::{Leader, or_timed_out};
+use super::{Leader, LeaderError, Pending, or_timed_out};
 use crate::catalogue::is_pending;
 use crate::failures::{read_failure, shut_down, within};
 use crate::pipeline::{DatabaseHandle, WriteResult, is_write};
@@ -35,12 +36,21 @@ use crate::pipeline::{DatabaseHandle, WriteResult, is_write};
 const OTHER_CELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Leader<'_> {
-    /// Returns `None` if this node may no longer lead. The request has then had no effect.
-    pub(crate) async fn execute(
+    pub(crate) fn execute(
+        &self,
+        request: Execute,
+        deadline: Deadline,
+    ) -> impl Future<Output = Pending<Answer>> {
+        // An `async fn` would keep a second copy of the request in the future of every read.
+        let ran = self.run_query(request, deadline);
+        ran.map(|ran| ran.unwrap_or_else(Pending::from))
+    }
+
+    async fn run_query(
         &self,
         mut request: Execute,
         deadline: Deadline,
-    ) -> Result<Option<Answer>, Failure> {
+    ) -> Result<Pending<Answer>, LeaderError> {
         let (mut catalogue, uuid) = (self.catalogue.require()?, request.database);
         let database = catalogue.local(uuid);
         let check_owned = |catalogue: &Catalogue| match catalogue.owned(database) {
@@ -62,14 +72,12 @@ impl Leader<'_> {
         };
         if is_pending(&catalogue, &handle) {
             match Box::pin(self.catalogue.wait_filled(&handle, deadline)).await {
-                Err(_) if !self.tracker.serves() => return Ok(None),
+                Err(_) if !self.tracker.serves() => return Err(LeaderError::NotLeading),
                 filled => filled?,
             }
         }
         let after = self.check_bookmark(&catalogue, &handle, request.read, deadline);
-        let Some(after) = after.await? else {
-            return Ok(None);
-        };
+        let after = after.await?;
         let key = *catalogue.bookmark_key();
         // Release the catalogue before waiting for the write: while it is held, each update, such as a move's, must clone it.
         drop(catalogue);
@@ -81,45 +89,39 @@ impl Leader<'_> {
         let mut delivered = Delivered::default();
         // Only the writer runs a script: a file of SQL, which may have its own BEGIN and COMMIT.
         if request.rules != Rules::Script && !handle.known_writes.has_any(&request.statements) {
-            let Some(met) = self.confirm_read(&handle, &request, deadline).await else {
-                return Ok(None);
-            };
-            delivered = met;
-            if let Some(read) = self.read(&handle, &mut request, deadline).await? {
+            let met = self.confirm_read(&handle, &request, deadline).await;
+            delivered = met.ok_or(LeaderError::NotLeading)?;
+            if let Some(read) = self.read(&handle, &mut request, deadline).await.transpose() {
                 let is_plain =
                     || request.read == ReadContract::Primary && request.freshness == Freshness::Any;
                 let lease = (is_global && is_plain()).then_some(LeaseNote::GlobalRead);
-                return Ok(Some(answer(read, delivered, lease)));
+                return Ok(Pending::confirmed(
+                    read.map(|it| answer(it, delivered, lease)),
+                ));
             }
         }
         self.check_not_written_before(&handle, request.call.request)
             .await?;
-        let call = request.call;
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await;
-        drop(handle);
-        let outcome = written.as_ref().map(|it| it.position);
-        let lease = self.await_holders(database, outcome, &call).await?;
-        let written = written?;
-        if !written.wrote && !self.confirm_or_time_out(deadline).await? {
-            return Ok(None);
-        }
-        if written.wrote || written.repeated {
-            delivered.staleness = None;
-        }
-        Ok(Some(answer(written, delivered, lease)))
+        Ok(Pending::of_writer(database, written).map(|written| {
+            if written.wrote || written.repeated {
+                delivered.staleness = None;
+            }
+            answer(written, delivered, None)
+        }))
     }
 
-    /// Checks the request's bookmark (step 2). Returns its sequence number, or `None` if this node may no longer lead. The next write
-    /// must exceed that number, which can be ahead of the database if a recovery lost some writes.
+    /// Checks the request's bookmark (step 2). Returns its sequence number. The next write must exceed that number, which can be
+    /// ahead of the database if a recovery lost some writes.
     pub(super) async fn check_bookmark(
         &self,
         catalogue: &Catalogue,
         handle: &DatabaseHandle,
         read: ReadContract,
         deadline: Deadline,
-    ) -> Result<Option<Seq>, Failure> {
+    ) -> Result<Seq, LeaderError> {
         let ReadContract::Bookmark(bookmark) = read else {
-            return Ok(Some(Seq::ZERO));
+            return Ok(Seq::ZERO);
         };
         let wanted = bookmark
             .verify_local(catalogue.bookmark_key(), handle.id())
@@ -129,13 +131,13 @@ impl Leader<'_> {
             // The bookmark may come from a faster follower or a newer leader. Confirm leadership, and check again.
             Err(failure) if failure.kind == FailureKind::LostBookmark => {
                 if !or_timed_out(self.confirm_by_quorum(deadline).await, deadline)? {
-                    return Ok(None);
+                    return Err(LeaderError::NotLeading);
                 }
                 Box::pin(check()).await?;
             }
             checked => checked?,
         }
-        Ok(Some(wanted.seq))
+        Ok(wanted.seq)
     }
 
     /// Fails unless the history of the database contains `wanted`.

@@ -12,7 +12,7 @@ use tidemark_protocol::node::{Answer, HistoryList, HistoryQuery, Moment, Outcome
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 
-use super::Leader;
+use super::{Leader, Pending};
 use crate::failures::{read_failure, within};
 use crate::pipeline::{DatabaseHandle, WriteResult};
 use crate::stall_timeout::{commit_deadline, step_deadline, with_stall_timeout};
@@ -117,6 +117,18 @@ impl Leader<'_> {
         to: Moment,
         if_newest: Option<Bookmark>,
         call: Call,
+    ) -> Pending<Restored> {
+        let restored = self.run_restore(uuid, to, if_newest, call).await;
+        let position = restored.as_ref().ok().map(|it| it.bookmark.claimed());
+        Pending::confirmed_if_ok(restored).showing(self.catalogue.local(uuid), position)
+    }
+
+    async fn run_restore(
+        &self,
+        uuid: DatabaseId,
+        to: Moment,
+        if_newest: Option<Bookmark>,
+        call: Call,
     ) -> Result<Restored, Failure> {
         let deadline = Deadline::of(&call);
         let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
@@ -146,7 +158,7 @@ impl Leader<'_> {
             let entry = catalogue.owned(database);
             let entry = entry.ok_or_else(|| Failure::no_database(uuid))?;
             // Wait first, because any voter replays a stored answer at once.
-            self.await_holders(database, Ok(present), &call).await?;
+            self.await_holders(database, Some(present), &call).await?;
             let outcome = Outcome::AlreadyRestored(name(present));
             let statements = self.record_answer(call.request, entry, &outcome);
             if !statements.is_empty() {

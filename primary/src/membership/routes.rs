@@ -77,7 +77,9 @@ async fn answer<Q: DeserializeOwned, A: Serialize, F: Future<Output = Result<A, 
             .map_err(|_| bad(format!("the request did not come within {BODY_TIMEOUT:?}")))?
             .map_err(|error| bad(error.to_string()))?;
         let question = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
-        work(question).await
+        let answer = work(question).await?;
+        let checked = this.tracker.check.ok_unless_replaced(Ok(answer)).await;
+        checked.map_err(|unknown| CellRefusal::new(CellRefusalCode::TimedOut, unknown.message))
     };
     match done.await {
         Ok(answer) => Json(answer).into_response(),

@@ -28,7 +28,7 @@ use tokio::time::sleep;
 use super::Primary;
 use crate::catalogue::describe;
 use crate::failures::{shut_down, within};
-use crate::leader::Leader;
+use crate::leader::{Leader, LeaderError, Pending};
 use crate::leader_tracker::OUTAGE_RETRY_DELAY;
 
 /// The pause before retrying a leadership confirmation that timed out, as may happen on a busy machine.
@@ -55,32 +55,46 @@ impl Sql for Primary {
         let Some(leader) = self.await_leader(Some(deadline)).await else {
             return forward();
         };
-        if let Freshness::At(past) = request.freshness {
+        let call = request.call;
+        let pending = if let Freshness::At(past) = request.freshness {
             let read = Box::pin(within(deadline, leader.read_past(request, past, deadline)));
-            return read.await?.map(Executed::Answer);
-        }
-        match leader.execute(request, deadline).await {
-            Ok(Some(answer)) => self.ok_unless_replaced(Executed::Answer(answer)).await,
-            Ok(None) => forward(),
+            Pending::unconfirmed(read.await.and_then(|read| read))
+        } else {
+            leader.execute(request, deadline).await
+        };
+        match leader.release(pending, &call).await {
+            Ok((mut answer, waited)) => {
+                answer.lease = waited.or(answer.lease);
+                Ok(Executed::Answer(answer))
+            }
+            Err(LeaderError::NotLeading) => forward(),
             // Raft refused the write for lack of a majority, and would refuse a quick retry too.
-            Err(failure)
+            Err(LeaderError::Failed(failure))
                 if failure.kind == FailureKind::Unavailable && self.election_wait().is_zero() =>
             {
                 Err(failure.retry_after(OUTAGE_RETRY_DELAY))
             }
-            Err(failure) => Err(failure),
+            Err(LeaderError::Failed(failure)) => Err(failure),
         }
     }
 
     async fn step(&self, step: Step) -> Result<StepResult, Failure> {
         self.resources.check_rejoined()?;
-        let deadline = Deadline::of(&step.call);
-        match self.await_leader(Some(deadline)).await {
-            Some(leader) => {
-                let result = leader.step(step, deadline).await?;
-                self.ok_unless_replaced(result).await
+        let (call, deadline) = (step.call, Deadline::of(&step.call));
+        let forward = || self.tracker.forward().map(StepResult::Forward);
+        let Some(leader) = self.await_leader(Some(deadline)).await else {
+            return forward();
+        };
+        let pending = leader.step(step, deadline).await;
+        match leader.release(pending, &call).await {
+            Ok((mut result, waited)) => {
+                if let StepResult::Answer(answer) = &mut result {
+                    answer.lease = waited;
+                }
+                Ok(result)
             }
-            None => self.tracker.forward().map(StepResult::Forward),
+            Err(LeaderError::NotLeading) => forward(),
+            Err(LeaderError::Failed(failure)) => Err(failure),
         }
     }
 
@@ -185,7 +199,11 @@ impl Lists for Primary {
         if self.catalogue.get().is_none() {
             return Ok(None);
         }
-        self.resources.cluster.first_answer(request).await
+        let Some(first) = self.resources.cluster.first_answer(request).await? else {
+            return Ok(None);
+        };
+        // But a cell that has replaced this one may lack the commit.
+        self.tracker.check.ok_unless_replaced(Ok(Some(first))).await
     }
 
     async fn deleted(
@@ -194,18 +212,19 @@ impl Lists for Primary {
         name: Option<&str>,
     ) -> Result<Vec<DeletedDatabase>, Failure> {
         let deadline = Deadline::of(&call);
-        self.confirmed_leader(deadline).await?;
-        within(
-            deadline,
-            Search::new(&*self.history, deadline).deleted(name),
-        )
-        .await?
+        let leader = self.confirmed_leader(deadline).await?;
+        let search = Search::new(&*self.history, deadline);
+        let deleted = within(deadline, search.deleted(name)).await?;
+        let (deleted, _) = leader.release(Pending::unconfirmed(deleted), &call).await?;
+        Ok(deleted)
     }
 
     async fn former_name(&self, call: Call, database: DatabaseId) -> Result<String, Failure> {
         let deadline = Deadline::of(&call);
         let leader = self.confirmed_leader(deadline).await?;
-        within(deadline, leader.former_name(database)).await?
+        let name = within(deadline, leader.former_name(database)).await?;
+        let (name, _) = leader.release(Pending::unconfirmed(name), &call).await?;
+        Ok(name)
     }
 }
 
@@ -337,18 +356,6 @@ impl Primary {
         (has_quorum && leader.is_current()).then_some(leader)
     }
 
-    /// Returns `answer`, or an unknown outcome if the cell may have been replaced while this process was paused mid-request.
-    pub(super) async fn ok_unless_replaced<T>(&self, answer: T) -> Result<T, Failure> {
-        let check = &self.tracker.check;
-        if check.passes(None).await {
-            return Ok(answer);
-        }
-        let why = check.failure().map(|failure| failure.message);
-        let why = why.unwrap_or_else(|| "this cell may have been replaced".to_owned());
-        let text = format!("the outcome is unknown, because {why}");
-        Err(Failure::new(FailureKind::Unknown, text))
-    }
-
     pub(super) async fn require_leader(&self) -> Result<Leader<'_>, Failure> {
         self.resources.check_rejoined()?;
         // Wait out a brief loss of quorum contact here, because the router retries queries but not operations.
@@ -361,8 +368,8 @@ impl Primary {
         leader.ok_or_else(|| self.tracker.no_leader())
     }
 
-    /// Returns the leader once a majority has confirmed that this node still leads. Without that, a deposed leader could answer from
-    /// a stale catalogue whenever an operation commits nothing, as when it fails.
+    /// Returns the leader once a majority has confirmed that this node still leads. Without that, a deposed leader could act on a
+    /// stale catalogue, as when it finds that there is nothing to change.
     pub(super) async fn confirmed_leader(&self, deadline: Deadline) -> Result<Leader<'_>, Failure> {
         let confirmed = async {
             loop {

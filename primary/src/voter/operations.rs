@@ -1,26 +1,49 @@
 //! Performs the gateway's operations at a voter.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tidemark_engine::VERIFY_TIMEOUT;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{DatabaseReplicas, Integrity, OperationResult, Verification};
+use tidemark_protocol::placement::MoveAction;
 use tidemark_protocol::{Admin, Call, DatabaseId, Failure, Operation};
 
 use super::Primary;
 use super::replicas::ReplicasRequest;
 use crate::failures::within;
-use crate::leader::pull_timed_out;
+use crate::leader::{Leader, Pending, pull_timed_out};
 use crate::pipeline::DatabaseHandle;
 
-type Work<'w> = Pin<Box<dyn Future<Output = Result<OperationResult, Failure>> + Send + 'w>>;
+/// The work of an operation. The futures are boxed, so that no stack frame holds all of these large ones at once.
+enum Work<'w> {
+    /// Reports on this node's own files.
+    AtAnyNode(BoxFuture<'w, Result<OperationResult, Failure>>),
+    AtLeader(LeaderWork<'w>),
+}
+
+type LeaderWork<'w> =
+    Box<dyn FnOnce(Leader<'w>) -> BoxFuture<'w, Pending<OperationResult>> + Send + 'w>;
 
 #[async_trait]
 impl Admin for Primary {
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
-        self.dispatch(call, operation).await
+        // Clients poll these two, so the lease confirms the term for them.
+        let is_polled = matches!(operation, Operation::Pull(..) | Operation::Replicas(_));
+        let work = match self.dispatch(call, operation) {
+            Work::AtAnyNode(work) => return work.await,
+            Work::AtLeader(work) => work,
+        };
+        let deadline = Deadline::of(&call);
+        let leader = match is_polled {
+            true => within(deadline, self.require_leader()).await??,
+            false => self.confirmed_leader(deadline).await?,
+        };
+        let pending = work(leader).await;
+        let (result, _) = leader.release(pending, &call).await?;
+        Ok(result)
     }
 }
 
@@ -28,101 +51,90 @@ impl Primary {
     /// Dispatches an operation. Reads are cancelled at the deadline. Changes must not stop halfway, so they check it themselves.
     fn dispatch(&self, call: Call, operation: Operation) -> Work<'_> {
         let (deadline, request) = (Deadline::of(&call), call.request);
-        let leader = move || self.confirmed_leader(deadline);
         match operation {
             Operation::Create(create) => {
-                boxed(async move { leader().await?.create(create, request).await })
+                change(move |leader| async move { leader.create(create, request).await })
             }
             Operation::CreateFrom(from) => {
-                boxed(async move { leader().await?.create_from(from, call).await })
+                change(move |leader| async move { leader.create_from(from, call).await })
             }
             Operation::Delete(id) => {
-                boxed(async move { leader().await?.delete(id, request).await })
+                change(move |leader| async move { leader.delete(id, request).await })
             }
             Operation::Edit(id, edit) => {
-                boxed(async move { leader().await?.edit(id, edit, request).await })
+                change(move |leader| async move { leader.edit(id, edit, request).await })
             }
-            Operation::Move(id, action) => boxed(async move {
-                leader().await?;
-                self.moves.act_once(id, action, request, deadline).await
+            Operation::Move(id, action @ MoveAction::Status) => {
+                read(move |_| self.moves.act_once(id, action, request, deadline))
+            }
+            Operation::Move(id, action) => {
+                change(move |_| self.moves.act_once(id, action, request, deadline))
+            }
+            Operation::Verify(id) => at_any_node(self.verify_copy(id)),
+            Operation::CheckIntegrity(id) => at_any_node(self.check_integrity(id, deadline)),
+            Operation::Replicas(id) => read(move |_| self.replicas_of(id)),
+            Operation::SuggestIndexes(id, sql) => read(move |leader| async move {
+                within(deadline, leader.suggest_indexes(id, sql, deadline)).await?
             }),
-            Operation::Verify(id) => boxed(self.verify_copy(id)),
-            Operation::CheckIntegrity(id) => boxed(self.check_integrity(id, deadline)),
-            Operation::Replicas(id) => boxed(self.replicas_of(id)),
-            Operation::SuggestIndexes(id, sql) => boxed(async move {
-                within(deadline, leader().await?.suggest_indexes(id, sql, deadline)).await?
-            }),
-            Operation::Import(id, file) => boxed(async move {
-                let answer = leader().await?.import(id, file, call).await?;
-                self.ok_unless_replaced(answer).await
-            }),
-            Operation::Export(id, options, output) => boxed(async move {
+            Operation::Import(id, file) => {
+                at_leader(move |leader| async move { leader.import(id, file, call).await })
+            }
+            Operation::Export(id, options, output) => at_any_node(async move {
                 self.resources.check_rejoined()?;
                 self.export_database(id, options, deadline, output).await
             }),
-            Operation::ExportPast(id, at, options, output) => boxed(async move {
-                let leader = leader().await?;
+            Operation::ExportPast(id, at, options, output) => stream(move |leader| async move {
                 let export = leader.export_past(id, at, options, deadline, output);
                 within(deadline, export).await?
             }),
-            Operation::Pull(id, wanted, output) => boxed(async move {
-                let pulled = deadline.timeout(async {
-                    let leader = self.require_leader().await?;
-                    leader.pull(id, wanted, output, deadline).await
-                });
+            Operation::Pull(id, wanted, output) => stream(move |leader| async move {
+                let pulled = deadline.timeout(leader.pull(id, wanted, output, deadline));
                 pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
             }),
-            Operation::BookmarkAt(id, at) => boxed(async move {
-                within(deadline, leader().await?.bookmark_at(id, at, deadline)).await?
+            Operation::BookmarkAt(id, at) => read(move |leader| async move {
+                within(deadline, leader.bookmark_at(id, at, deadline)).await?
             }),
-            Operation::History(id, query) => boxed(async move {
-                within(deadline, leader().await?.list_history(id, query, deadline)).await?
+            Operation::History(id, query) => read(move |leader| async move {
+                within(deadline, leader.list_history(id, query, deadline)).await?
             }),
-            Operation::Preview(id, to) => boxed(async move {
-                let leader = leader().await?;
+            Operation::Preview(id, to) => read(move |leader| async move {
                 within(deadline, leader.preview(id, to, deadline)).await?
             }),
-            Operation::Compare(id, other, query) => boxed(async move {
-                let leader = leader().await?;
+            Operation::Compare(id, other, query) => read(move |leader| async move {
                 within(deadline, leader.compare(id, other, query, deadline)).await?
             }),
-            Operation::Restore(id, to, if_newest) => boxed(async move {
-                let leader = leader().await?;
-                let restored = leader.restore(id, to, if_newest, call).await;
-                let outcome = restored.as_ref().map(|it| it.bookmark.claimed());
-                let database = self.catalogue.local(id);
-                leader.await_holders(database, outcome, &call).await?;
-                self.ok_unless_replaced(restored?).await
-            }),
+            Operation::Restore(id, to, if_newest) => {
+                at_leader(
+                    move |leader| async move { leader.restore(id, to, if_newest, call).await },
+                )
+            }
             Operation::Undelete(id, name) => {
-                boxed(async move { leader().await?.undelete(id, name, call).await })
+                change(move |leader| async move { leader.undelete(id, name, call).await })
             }
             Operation::Branch(id, at, name) => {
-                boxed(async move { leader().await?.branch(id, at, name, call).await })
+                change(move |leader| async move { leader.branch(id, at, name, call).await })
             }
-            Operation::Match(pattern, after) => boxed(async move {
-                let leader = leader().await?;
+            Operation::Match(pattern, after) => read(move |leader| async move {
                 within(deadline, leader.cluster.matching(&pattern, &after)).await?
             }),
-            Operation::Revoke(token) => boxed(async move { leader().await?.revoke(token).await }),
-            Operation::FindErasure(database) => boxed(async move {
-                within(deadline, leader().await?.find_erasure(&database, deadline)).await?
+            Operation::Revoke(token) => {
+                change(move |leader| async move { leader.revoke(token).await })
+            }
+            Operation::FindErasure(database) => read(move |leader| async move {
+                within(deadline, leader.find_erasure(&database, deadline)).await?
             }),
             Operation::Erase(id, branches) => {
-                boxed(async move { leader().await?.erase(id, branches, deadline).await })
+                change(move |leader| async move { leader.erase(id, branches, deadline).await })
             }
-            Operation::ListReplicas => boxed(async move {
-                within(
-                    deadline,
-                    self.query_replica_lists(ReplicasRequest::List, deadline),
-                )
-                .await?
+            Operation::ListReplicas => read(move |leader| async move {
+                let lists = self.query_replica_lists(leader, ReplicasRequest::List, deadline);
+                within(deadline, lists).await?
             }),
-            Operation::ForgetReplica(node) => {
-                boxed(self.query_replica_lists(ReplicasRequest::Forget(node), deadline))
-            }
+            Operation::ForgetReplica(node) => change(move |leader| {
+                self.query_replica_lists(leader, ReplicasRequest::Forget(node), deadline)
+            }),
             Operation::RemoveRemains(erasure) => {
-                boxed(async move { within(deadline, self.remains(&erasure)).await? })
+                at_any_node(async move { within(deadline, self.remains(&erasure)).await? })
             }
         }
     }
@@ -164,10 +176,6 @@ impl Primary {
     }
 
     async fn replicas_of(&self, database: DatabaseId) -> Result<DatabaseReplicas, Failure> {
-        let tracker = &self.tracker;
-        if !(tracker.serves() && tracker.contact.is_certainly_fresh(&self.consensus).await) {
-            return Err(tracker.no_leader());
-        }
         let handle = self
             .databases
             .handle(self.catalogue.local(database))
@@ -184,10 +192,48 @@ impl Primary {
     }
 }
 
-/// Boxes an operation's future, so that the dispatcher's stack frame does not hold all of these large futures at once.
-fn boxed<'w, T: Into<OperationResult>>(
+fn at_any_node<'w, T: Into<OperationResult> + 'w>(
     work: impl Future<Output = Result<T, Failure>> + Send + 'w,
 ) -> Work<'w> {
-    let work = Box::pin(work);
-    Box::pin(async move { work.await.map(T::into) })
+    Work::AtAnyNode(Box::pin(work.map(|result| result.map(T::into))))
 }
+
+fn at_leader<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
+where
+    T: Into<OperationResult> + 'w,
+    F: Future<Output = Pending<T>> + Send + 'w,
+{
+    Work::AtLeader(Box::new(move |leader| {
+        Box::pin(work(leader).map(|pending| pending.map(T::into)))
+    }))
+}
+
+/// Work that succeeds by a commit, or finds nothing to change in a term that was confirmed before it began.
+fn change<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
+where
+    T: Into<OperationResult> + 'w,
+    F: Future<Output = Result<T, Failure>> + Send + 'w,
+{
+    at_leader(move |leader| work(leader).map(Pending::confirmed_if_ok))
+}
+
+/// Work that commits nothing.
+fn read<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
+where
+    T: Into<OperationResult> + 'w,
+    F: Future<Output = Result<T, Failure>> + Send + 'w,
+{
+    at_leader(move |leader| work(leader).map(Pending::unconfirmed))
+}
+
+/// Work that sends its output while it runs. The term is confirmed before the first byte, so an election need not spoil a download.
+fn stream<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
+where
+    T: Into<OperationResult> + 'w,
+    F: Future<Output = Result<T, Failure>> + Send + 'w,
+{
+    change(work)
+}
+
+#[cfg(test)]
+mod tests;

@@ -124,10 +124,10 @@ impl Primary {
     /// Sends a request about replicas from the home cell to every cell, and merges the lists. Fails unless all respond.
     pub(super) async fn query_replica_lists(
         &self,
+        leader: Leader<'_>,
         message: ReplicasRequest,
         deadline: Deadline,
     ) -> Result<Vec<KnownReplica>, Failure> {
-        let leader = self.confirmed_leader(deadline).await?;
         let mut lists = leader
             .ask_other_cells(REPLICAS_PATH, &message, deadline)
             .await?;

@@ -17,7 +17,7 @@ use tidemark_directory::{not_leader, reply};
 use tidemark_host::Deadline;
 use tidemark_net::{require_certificate, unauthorized};
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
-use tidemark_protocol::{CellId, Failure, headers, with_causes};
+use tidemark_protocol::{CellId, Failure, Rights, headers, with_causes};
 use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::ancestry::PATH_SUFFIX;
 
@@ -27,8 +27,8 @@ use crate::compat::origin_routes;
 use crate::databases::ImageServer;
 use crate::failures::within;
 use crate::history::history_routes;
-use crate::leader::Leader;
 use crate::leader::erase::CELL_PATH;
+use crate::leader::{Leader, Pending};
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 
@@ -93,7 +93,11 @@ where
         let body = body.map_err(|error| Failure::unavailable(with_causes(&error)))?;
         let message = serde_json::from_slice(&body);
         let message = message.map_err(|error| Failure::unavailable(with_causes(&error)))?;
-        work(primary.confirmed_leader(deadline).await?, message).await
+        let leader = primary.confirmed_leader(deadline).await?;
+        let pending = Pending::confirmed_if_ok(work(leader, message).await);
+        let call = deadline.call(Rights::ALL, None);
+        let (answer, _) = leader.release(pending, &call).await?;
+        Ok(answer)
     };
     reply(answer.await)
 }

@@ -16,7 +16,7 @@ use tidemark_catalogue::{
     Catalogue, CatalogueReader, CatalogueReading, Tables, WriteOutcome, first_schema, moves,
     statement,
 };
-use tidemark_cells::Voter;
+use tidemark_cells::{ReplacementCheck, Voter};
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Control, Database, Opened, Options, Stamp};
 use tidemark_host::{Deadline, DiskPath, Environment, SystemDisk, TcpConnector, TempDir, Threads};
@@ -139,6 +139,7 @@ pub(super) struct Cell {
     catalogue: Mutex<Option<Arc<Catalogue>>>,
     position: watch::Sender<Option<Position>>,
     term: watch::Sender<Option<Term>>,
+    check: ReplacementCheck,
     /// What happens to the next commits.
     pub(super) faults: Mutex<VecDeque<Fault>>,
     /// One write lock for all databases. Its flag is set while the outcome of a move's decision is unknown.
@@ -159,6 +160,7 @@ impl Cell {
             catalogue: Mutex::default(),
             position: watch::Sender::default(),
             term: watch::Sender::new(Some(Term(1))),
+            check: ReplacementCheck::default(),
             faults: Mutex::default(),
             writer: Arc::default(),
             has_older_writers: Mutex::default(),
@@ -342,6 +344,10 @@ impl Voter for Cell {
 
     async fn confirm(&self, term: Term, _: Deadline) -> bool {
         *self.term.borrow() == Some(term)
+    }
+
+    fn replacement_check(&self) -> &ReplacementCheck {
+        &self.check
     }
 
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {

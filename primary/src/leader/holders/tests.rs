@@ -7,6 +7,7 @@ use tidemark_protocol::node::{Answer, EditDatabase, Moment};
 use tidemark_protocol::{ReadContract, RequestId, Rights, Term};
 
 use super::*;
+use crate::leader::Pending;
 use crate::testing::{DEADLINE, TABLE, request, start_with_database};
 
 fn call_with_id(id: u8) -> Call {
@@ -17,8 +18,15 @@ fn call_with_id(id: u8) -> Call {
 async fn write(leader: Leader<'_>, database: LocalId) -> Result<Answer, FailureKind> {
     let mut create = request(database, TABLE);
     create.call = call_with_id(1);
-    let answer = Box::pin(leader.execute(create, Deadline::after(DEADLINE))).await;
-    answer.map(Option::unwrap).map_err(|it| it.kind)
+    let pending = Box::pin(leader.execute(create, Deadline::after(DEADLINE))).await;
+    release(leader, pending).await
+}
+
+async fn release<T>(leader: Leader<'_>, pending: Pending<T>) -> Result<T, FailureKind> {
+    match leader.release(pending, &call_with_id(1)).await {
+        Ok((answer, _)) => Ok(answer),
+        Err(error) => Err(Failure::from(error).kind),
+    }
 }
 
 async fn make_global(leader: Leader<'_>, database: LocalId) {
@@ -73,7 +81,7 @@ async fn retried_begin_reports_an_earlier_commit_only_after_the_wait() {
             read: ReadContract::Primary,
         };
         let begun = Box::pin(leader.step(step, Deadline::of(&call))).await;
-        assert_eq!(begun.err().map(|it| it.kind), Some(kind));
+        assert_eq!(release(leader, begun).await.err(), Some(kind));
     }
 }
 
@@ -86,5 +94,6 @@ async fn restore_that_changes_nothing_waits_before_it_stores_its_answer() {
     let (leader, to) = (former(leader), Moment::Short(present.into()));
     let restored = Box::pin(leader.restore(id.uuid_if_first(), to, None, call_with_id(2))).await;
     // An attempt to store the answer would have failed as unavailable.
-    assert_eq!(restored.err().map(|it| it.kind), Some(FailureKind::Unknown));
+    let restored = release(leader, restored).await;
+    assert_eq!(restored.err(), Some(FailureKind::Unknown));
 }

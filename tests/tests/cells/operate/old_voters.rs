@@ -5,8 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use reqwest::Method;
+use serde_json::{Value, json};
 use tidemark_deploy::{Link, Relay};
-use tidemark_tests::{Cells, Node, wait};
+use tidemark_tests::{Api, Cells, Clocks, Node, wait};
 
 use super::lost::{CELLS, back_up, recover, rejoin};
 use super::{assert_says, at_rest, cells, check, create, delete, write};
@@ -135,6 +137,66 @@ async fn paused_voter_asks_before_it_answers_the_requests_that_waited() {
     replace(&mut cluster, 1, &backup).await;
     cluster.voters[1][1].thaw();
     refuses_all(&cluster.voters[1][1], "shop", REPLACED).await;
+}
+
+#[tokio::test]
+async fn voter_whose_machine_was_suspended_asks_before_it_answers() {
+    let clocks = Clocks::new(node_program());
+    let mut cluster = Cells::apart(&clocks.program(), &CELLS[..2], FAR).await;
+    create(&cluster, "shop", 1).await;
+    let backup = back_up(&mut cluster, 1).await;
+    write(&cluster.api(1).await, "shop").await;
+    let suspension = Clocks::suspend(&cluster.voters[1][0]);
+    replace(&mut cluster, 1, &backup).await;
+    suspension.end(&cluster.voters[1][1]);
+    refuses_all(&cluster.voters[1][1], "shop", REPLACED).await;
+}
+
+/// The edit is committed before the pause, and its answer waits for the home. With an id, the cell has also stored that answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_voter_acknowledges_no_edit_that_the_recovered_cell_lacks() {
+    const LIMIT: u64 = 8_192_000;
+    let is_edited = async |api: &Api| {
+        let reply = api.get(&Api::path("shop")).await.expect("the node answers");
+        let body: Value = serde_json::from_str(&reply.text).expect("JSON");
+        body["result"]["size_limit"] == LIMIT
+    };
+    // On a slow machine the answer may leave before the pause, which proves nothing.
+    for _ in 0..5 {
+        let mut cluster = Cells::apart(node_program(), &CELLS[..2], Duration::ZERO).await;
+        create(&cluster, "shop", 1).await;
+        let backup = back_up(&mut cluster, 1).await;
+        let old = cluster.api(1).await;
+        cluster.relays[0][0].cut_both();
+        let api = old.clone();
+        let edit = tokio::spawn(async move {
+            let headers = [
+                ("content-type", "application/json"),
+                ("tidemark-deadline", "120s"),
+                (
+                    "tidemark-request-id",
+                    "00000000-0000-4000-8000-000000000001",
+                ),
+            ];
+            let (path, body) = (Api::path("shop"), json!({ "size_limit": LIMIT }));
+            let sent = api.send(Method::PATCH, &path, &headers, body.to_string());
+            sent.await.expect("the node answers")
+        });
+        let is_committed = async || is_edited(&old).await.then_some(());
+        wait::soon("the edit is committed", is_committed).await;
+        cluster.voters[1][0].freeze();
+        cluster.relays[0][0].heal_both();
+        replace(&mut cluster, 1, &backup).await;
+        if edit.is_finished() {
+            continue;
+        }
+        cluster.voters[1][1].thaw();
+        let reply = edit.await.expect("the request ends");
+        let is_kept = is_edited(&cluster.voters[1][0].api()).await;
+        assert!(is_kept || reply.status != 200, "{}", reply.text);
+        return;
+    }
+    panic!("each edit was answered before the pause");
 }
 
 #[tokio::test]
