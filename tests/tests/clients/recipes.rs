@@ -18,6 +18,7 @@ use crate::npm_project::{NpmProject, sources};
 use crate::{node_program, npm, python};
 
 const PAGE: &str = include_str!("../../../docs/use/recipes.md");
+const README: &str = include_str!("../../../README.md");
 /// Longest that one step may take, on a busy machine.
 const STEP_WAIT: Duration = Duration::from_secs(120);
 
@@ -105,6 +106,15 @@ async fn in_typescript() {
         let printed = run(folder, node().args(["--experimental-strip-types", file])).await;
         shows_the_customer(&printed, city);
     }
+
+    let (_, rest) = README
+        .split_once("```js\n")
+        .expect("the README has a program");
+    let (program, _) = rest.split_once("```").expect("the block ends");
+    let program = program.replace("127.0.0.1:8789", &sample.address);
+    fs::write(folder.join("readme.mjs"), program).expect("write the program");
+    let printed = run(folder, node().arg("readme.mjs")).await;
+    assert!(printed.contains("Seoul"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
