@@ -11,6 +11,7 @@ mod erasure;
 mod examples;
 mod file_handles;
 mod first_steps;
+mod history_memory;
 mod hrana;
 mod jurisdictions;
 mod keys;
