@@ -38,6 +38,9 @@ pub(crate) fn with_writable_schema<R>(
     connection: &Connection,
     work: impl FnOnce() -> R,
 ) -> Result<R, Code> {
+    // The reload connects each virtual table anew. A savepoint makes the present instances write what they have only in memory.
+    connection.run_internal(c"SAVEPOINT tidemark_flush")?;
+    connection.run_internal(c"RELEASE tidemark_flush")?;
     connection.run_internal(c"SELECT tidemark_defensive(0)")?;
     let worked = connection
         .run_internal(c"PRAGMA writable_schema=1")
