@@ -7,7 +7,7 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::references::{Collector, Comparison, References, Search};
+use super::references::{Collector, Comparison, References};
 use super::texts;
 use crate::ffi::{Code, Connection, Prepared, Step};
 
@@ -89,15 +89,19 @@ impl Column {
         best.map(|(index, _)| index)
     }
 
-    /// Counts the references that other values have replaced: those `missing` ones whose key the parent still has. If all now have
+    /// Counts the references that other values have replaced: the missing ones whose key the parent still has. If all now have
     /// one value, although the parent has enough rows, then each missing one counts.
     fn count_replaced(
         &self,
         connection: &Connection,
-        [earlier, now]: [&References; 2],
-        mut missing: Search,
+        earlier: &References,
+        comparison: Comparison,
     ) -> Result<u64, Code> {
-        if !self.was_cleared || earlier.may_be_renumbered_in(now) {
+        if !self.was_cleared {
+            return Ok(0);
+        }
+        let (now, mut missing) = comparison.finish();
+        if earlier.may_be_renumbered_in(&now) {
             return Ok(0);
         }
         let (Some(parent), Some(key)) = (&self.parent, &self.parent_key) else {
@@ -241,10 +245,8 @@ impl TableDigest {
             columns[at].references = Some(collector.finish());
         }
         for (at, comparison, earlier) in comparisons {
-            let (missing, found, values) = comparison.finish();
-            columns[at].missing = missing;
-            columns[at].replaced =
-                columns[at].count_replaced(connection, [&earlier, &found], values)?;
+            columns[at].missing = comparison.missing_rows();
+            columns[at].replaced = columns[at].count_replaced(connection, &earlier, comparison)?;
         }
         Ok(Self {
             count,

@@ -101,12 +101,17 @@ impl Comparison {
         }
     }
 
-    /// Returns the number of earlier rows that were not found, the present references, and the search for the earlier values.
-    /// If all those rows were found, other rows are left out, so that they cannot stand in for them.
-    pub(super) fn finish(self) -> (u64, References, Search) {
+    /// Returns the number of earlier rows that were not found.
+    pub(super) fn missing_rows(&self) -> u64 {
+        self.rows.missing
+    }
+
+    /// Returns the present references, and the search for the earlier values. If all earlier rows were found, other rows are left
+    /// out, so that they cannot stand in for them.
+    pub(super) fn finish(self) -> (References, Search) {
         let [all, earlier] = self.values;
         let (found, search) = if self.rows.missing == 0 { earlier } else { all };
-        (self.rows.missing, found.finish(), search)
+        (found.finish(), search)
     }
 }
 
