@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use tidemark_host::DiskPath;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::render::ResultSink;
-use tidemark_protocol::value::without_params;
-use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Statement, ValueRef};
+use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Statement};
 
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::genesis;
@@ -234,19 +233,26 @@ impl Database {
         Ok(u64::from(pages) * PAGE_SIZE as u64)
     }
 
-    /// Counts the tables, without SQLite's own.
+    /// Counts the tables, without SQLite's own. It parses no SQL, so that a corrupt database can still be described, restored and
+    /// deleted. If the pages of the schema are malformed, it counts the tables before the fault.
     pub fn table_count(&self) -> Result<u64, ReadError> {
-        const COUNT: &str = "SELECT count(*) FROM sqlite_schema \
-                             WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
-        const TIMEOUT: Duration = Duration::from_secs(5);
-        let statement = without_params(COUNT);
-        let mut count = OneInteger::default();
-        self.read(
-            &[statement],
-            &Control::until(Instant::now() + TIMEOUT),
-            &mut count,
-        )?;
-        Ok(u64::try_from(count.0).unwrap_or(0))
+        let snapshot = self.snapshot().map_err(|_| self.shared.damaged_error())?;
+        let mut count = 0;
+        let counted = snapshot.read_schema(usize::MAX, &mut |row| {
+            let start = row.name.get(..7).unwrap_or_default();
+            count += u64::from(row.is_table && !start.eq_ignore_ascii_case(b"sqlite_"));
+        });
+        match counted {
+            Err(tidemark_rows::Error::Read { source, .. }) => {
+                let error = RunError::Storage(at("read the schema of", &self.shared.path)(source));
+                Err(read_error(
+                    error,
+                    &self.shared,
+                    &Control::until(Instant::now()),
+                ))
+            }
+            Ok(_) | Err(_) => Ok(count),
+        }
     }
 }
 
@@ -364,21 +370,5 @@ pub(crate) fn read_error(error: RunError, shared: &Shared, control: &Control) ->
         // The database's position is unknown, so no snapshot could be taken.
         RunError::Storage(_) if shared.position().is_none() => shared.damaged_error(),
         RunError::Storage(error) => error.into(),
-    }
-}
-
-/// Keeps the one integer of a one-row answer.
-#[derive(Default)]
-struct OneInteger(i64);
-
-impl ResultSink for OneInteger {
-    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
-        if let ValueRef::Integer(integer) = value {
-            self.0 = integer;
-        }
-    }
-
-    fn reset(&mut self) {
-        self.0 = 0;
     }
 }

@@ -12,6 +12,8 @@ use crate::schema::{SCHEMA_ROOT, schema_table};
 #[derive(Debug)]
 pub struct SchemaRow<'a> {
     pub name: &'a [u8],
+    /// Whether it is a table, which may be a virtual one.
+    pub is_table: bool,
     pub is_virtual_table: bool,
     /// All its values, in SQLite's record format.
     pub record: &'a [u8],
@@ -38,6 +40,7 @@ pub fn schema_rows(pages: &dyn Pages, visit: &mut dyn FnMut(&SchemaRow<'_>)) -> 
             let is_stored = matches!(root, ValueRef::Integer(1..));
             visit(&SchemaRow {
                 name,
+                is_table: kind == b"table",
                 is_virtual_table: !is_stored && kind != b"view" && kind != b"trigger",
                 record,
             });

@@ -59,7 +59,8 @@ impl OldPages {
     pub fn known(snapshot: Snapshot) -> Self {
         let intact = snapshot
             .read_schema(usize::MAX, &mut |_| ())
-            .map(|pages| (snapshot.position(), pages));
+            .map(|pages| (snapshot.position(), pages))
+            .ok();
         let hashes = snapshot.known_hashes();
         Self {
             intact,

@@ -117,7 +117,7 @@ impl Owner {
             has_virtual_table |= row.is_virtual_table;
         });
         Ok(has_virtual_table
-            || schema.is_none_or(|schema| {
+            || schema.ok().is_none_or(|schema| {
                 restored.any(|page| page != FIRST && schema.binary_search(&page).is_ok())
             }))
     }

@@ -113,7 +113,7 @@ impl ReaderWal {
 
     /// Whether the schema of the pinned state has more than so many pages.
     pub(crate) fn has_schema_above(&self, pages: usize) -> bool {
-        let is_above = |snapshot: &Snapshot| snapshot.read_schema(pages, &mut |_| ()).is_none();
+        let is_above = |snapshot: &Snapshot| snapshot.read_schema(pages, &mut |_| ()).is_err();
         self.snapshot.as_ref().is_some_and(is_above)
     }
 

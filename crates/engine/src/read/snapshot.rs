@@ -105,7 +105,7 @@ impl Snapshot {
         &self,
         pages_max: usize,
         visit: &mut dyn FnMut(&SchemaRow<'_>),
-    ) -> Option<Vec<PageNo>> {
+    ) -> Result<Vec<PageNo>, tidemark_rows::Error> {
         let read = |page, into: &mut _| self.read(page, into);
         read_schema((&read, self.page_count()), pages_max, visit)
     }
@@ -155,20 +155,20 @@ impl Drop for Snapshot {
 
 type ReadPage<'r> = &'r dyn Fn(PageNo, &mut [u8; PAGE_SIZE]) -> Result<(), EngineError>;
 
-/// Visits the rows of `sqlite_schema`, and returns its pages in order. Returns `None` if they are damaged, or more than `pages_max`.
+/// Visits the rows of `sqlite_schema`, and returns its pages in order. Fails if they are damaged, or more than `pages_max`.
 pub(crate) fn read_schema(
     (read_page, page_count): (ReadPage<'_>, u32),
     pages_max: usize,
     visit: &mut dyn FnMut(&SchemaRow<'_>),
-) -> Option<Vec<PageNo>> {
+) -> Result<Vec<PageNo>, tidemark_rows::Error> {
     let pages = ListedPages {
         read_page,
         page_count,
         pages_max,
         read: RefCell::default(),
     };
-    schema_rows(&pages, visit).ok()?;
-    Some(pages.read.into_inner().into_iter().collect())
+    schema_rows(&pages, visit)?;
+    Ok(pages.read.into_inner().into_iter().collect())
 }
 
 /// Lists the pages that are read.

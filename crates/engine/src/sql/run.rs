@@ -9,6 +9,7 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 use super::alter_table::Alteration;
 use super::errors::{error_with_code, failure, own_error};
 use super::kept_values::KeptValues;
+use super::schema::SchemaChange;
 use super::{
     Access, PendingStatistics, RunError, RunOptions, Sql, like_guard, search_caches, view_depth,
 };
@@ -164,8 +165,12 @@ impl Sql {
             ..
         } = *prepared.facts();
         self.ran_volatile |= volatile | pragma;
-        if run.options.access == Access::Write && (schema || prepared.facts().optimizes) {
-            self.begin_schema_change();
+        match run.options.access {
+            Access::Write if prepared.facts().analyzes => {
+                self.schema_change = SchemaChange::Outdated
+            }
+            Access::Write if schema => self.begin_schema_change(),
+            Access::Write | Access::Read => {}
         }
         run.allows_double_quotes &= !sets_double_quotes && !savepoint;
         if !is_read_only {

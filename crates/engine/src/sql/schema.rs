@@ -33,8 +33,9 @@ pub(super) enum SchemaChange {
     None,
     /// The schema is right only if this transaction commits.
     Uncommitted,
-    /// The transaction then returned to a savepoint. SQLite keeps the statistics of an `ANALYZE` that was undone.
-    PartlyUndone,
+    /// The schema must be loaded anew even if this transaction commits, because it has returned to a savepoint or gathered statistics.
+    /// SQLite keeps its verdict that an index is of little use when it loads new statistics.
+    Outdated,
 }
 
 impl Sql {
@@ -107,7 +108,7 @@ impl Sql {
     /// Drops what the transaction has derived from a schema that it may have undone. Call this after a `ROLLBACK TO`.
     pub(super) fn undo_schema_change(&mut self) {
         if self.schema_change != SchemaChange::None {
-            self.schema_change = SchemaChange::PartlyUndone;
+            self.schema_change = SchemaChange::Outdated;
             self.cached.clear();
             // SQLite does not undo by itself what was changed through a writable schema. The schema version has gone back, though.
             self.read_schema();

@@ -153,8 +153,8 @@ impl KnownSchema {
             directory: shared.path.parent(),
         };
         Some(Self {
-            pool: (pages.is_some() && !has_state).then(|| shared.options.connections.pool(key)),
-            pages: pages.unwrap_or_else(|| vec![PageNo(1)]),
+            pool: (pages.is_ok() && !has_state).then(|| shared.options.connections.pool(key)),
+            pages: pages.unwrap_or_else(|_| vec![PageNo(1)]),
         })
     }
 

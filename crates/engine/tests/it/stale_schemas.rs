@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use tidemark_engine::{Admission, Control, ExecuteError, Growth, PinnedRead, ReadError, UsedPages};
+use tidemark_engine::{
+    Admission, Control, ExecuteError, Growth, PinnedRead, ReadError, UsedPages, page_hash,
+};
 use tidemark_protocol::{
     ConnectionState, Failure, FailureKind, PAGE_SIZE, PageNo, Rights, Transaction, Value,
 };
@@ -304,6 +306,90 @@ fn the_writer_forgets_a_format_version_of_fts5_that_was_never_committed() {
         let version = node.read("SELECT v FROM f_config WHERE k = 'version'").1;
         assert_eq!(version.integer(), 5, "{loss:?}");
     }
+}
+
+#[test]
+fn the_writer_uses_an_index_that_an_earlier_analyze_found_useless() {
+    let mut node = Node::new();
+    node.commit(SKEWED);
+    node.commit("UPDATE t SET b = a");
+    node.commit("ANALYZE");
+    let updated = node.execute("UPDATE t SET a = 0 WHERE b = 7").1;
+    assert!(updated.statements[0].statistics.rows_read < 10);
+}
+
+/// Full-text search keeps the words of new rows in memory, in an object that a reload of the schema leaves behind.
+#[test]
+fn a_search_index_gets_exactly_the_rows_that_commit() {
+    let create = "CREATE VIRTUAL TABLE f USING fts5(x)";
+    let undone = "INSERT INTO f (rowid, x) VALUES (7, 'undone')";
+    let betweens: [&[&str]; 7] = [
+        &[
+            "SAVEPOINT s",
+            "DROP TABLE f",
+            create,
+            undone,
+            "ROLLBACK TO s",
+        ],
+        &[
+            "SAVEPOINT s",
+            "ALTER TABLE f RENAME TO g",
+            create,
+            undone,
+            "ROLLBACK TO s",
+        ],
+        &["SAVEPOINT s", "CREATE TABLE u (a)", undone, "ROLLBACK TO s"],
+        &["PRAGMA double_quoted_strings = OFF"],
+        &["ALTER TABLE t RENAME TO u"],
+        &["ALTER TABLE t ALTER COLUMN a TO a TEXT"],
+        &["ALTER TABLE t ADD COLUMN b", "ANALYZE"],
+    ];
+    for (between, is_interactive) in betweens.iter().flat_map(|it| [(it, true), (it, false)]) {
+        if !is_interactive && between[0] == "SAVEPOINT s" {
+            continue;
+        }
+        let mut node = Node::new();
+        node.commit(&format!(
+            "CREATE TABLE t (a); CREATE TABLE freed (a); {create}"
+        ));
+        node.commit("INSERT INTO f (rowid, x) VALUES (1, 'kept'); DROP TABLE freed");
+        let search = "SELECT count(*) FROM f WHERE f MATCH 'kept OR undone'";
+        let [second, third] =
+            [2, 3].map(|id| format!("INSERT INTO f (rowid, x) VALUES ({id}, 'kept')"));
+        let all = [&[second.as_str()][..], between, &[search, &third]].concat();
+        if is_interactive {
+            node.begin();
+            for sql in all {
+                node.run_in_transaction(sql);
+            }
+            node.finish();
+        } else {
+            node.commit(&all.join(";"));
+        }
+        assert_eq!(node.read(search).1.integer(), 3, "{between:?}");
+        node.assert_intact(between);
+    }
+}
+
+/// An earlier release could commit an index on a table that had never committed.
+#[test]
+fn a_database_whose_schema_cannot_be_parsed_is_counted_and_restored() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE present (a); CREATE INDEX i ON present (a)");
+    let (sound, Past(_, mut pages)) = (node.past(), node.past());
+    let at = pages[0].windows(10).position(|it| it == b"ON present");
+    pages[0][at.unwrap()..][..10].copy_from_slice(b"ON missing");
+    let hashes = (1..)
+        .zip(&pages)
+        .map(|(number, page)| page_hash(PageNo(number), page));
+    node.restore(&Past(hashes.collect(), pages));
+    node.try_read(&[statement("SELECT * FROM present")])
+        .unwrap_err();
+
+    assert_eq!(node.database.table_count().unwrap(), 1);
+    node.restore(&sound);
+    node.commit("INSERT INTO present VALUES (1)");
+    node.assert_intact("after the restore");
 }
 
 #[test]

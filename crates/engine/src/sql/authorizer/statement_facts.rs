@@ -39,8 +39,8 @@ pub(crate) struct StatementFacts {
     pub(crate) trigger_calls_changes: bool,
     /// The statement runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
     pub(crate) checks_integrity: bool,
-    /// The statement runs `optimize`, as a PRAGMA or as a table, which may gather new statistics.
-    pub(crate) optimizes: bool,
+    /// The statement may gather statistics: it is an `ANALYZE`, or runs `optimize` as a PRAGMA or as a table.
+    pub(crate) analyzes: bool,
     /// The statement is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
     /// The statement is a client's PRAGMA, which the engine may answer in SQLite's place.
@@ -70,7 +70,7 @@ impl StatementFacts {
         self.temporary |= action.writes_temp();
         if let (c::SQLITE_PRAGMA | c::SQLITE_READ, Some(name)) = (action.code, action.first) {
             self.checks_integrity |= among(&INTEGRITY_PRAGMAS, name);
-            self.optimizes |= among(&["optimize", "pragma_optimize"], name);
+            self.analyzes |= among(&["optimize", "pragma_optimize"], name);
         }
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
@@ -125,8 +125,8 @@ impl StatementFacts {
             | c::SQLITE_DROP_TEMP_VIEW
             | c::SQLITE_DROP_TRIGGER
             | c::SQLITE_DROP_VIEW
-            | c::SQLITE_DROP_VTABLE
-            | c::SQLITE_ANALYZE => self.schema = true,
+            | c::SQLITE_DROP_VTABLE => self.schema = true,
+            c::SQLITE_ANALYZE => (self.schema, self.analyzes) = (true, true),
             _ => {}
         }
     }
