@@ -237,10 +237,11 @@ async fn a_check_without_time_or_memory_or_pages_is_incomplete() {
         branch
             .database
             .show(position, Arc::new(Failing(bytes.clone(), reads.into())));
-        match check(&branch).await {
-            Integrity::Sound if reads > 20 => break,
-            other => assert_incomplete(&other, "the disk fails"),
+        let integrity = check(&branch).await;
+        if integrity == Integrity::Sound && reads > 20 {
+            break;
         }
+        assert_incomplete(&integrity, "the disk fails");
     }
 
     // A row on which an expression fails ends SQLite's check.
