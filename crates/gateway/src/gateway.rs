@@ -223,6 +223,27 @@ impl Gateway {
         self.directory.secret().verify(given)?.parse().ok()
     }
 
+    /// Refuses to take one of this node's tokens or secrets for the identifier of a signed token. Revoking it would leave it valid,
+    /// and publish it in the log, the audit trail and the list of revoked tokens.
+    pub fn check_identifier(&self, id: &str) -> Result<(), Failure> {
+        let keyring = &self.authenticator.keyring;
+        // A secret may come in quotes, after `Bearer` or `NAME=`, or with the other lines of its file.
+        let words = id.split(|it: char| it.is_whitespace() || "\"'\u{feff}".contains(it));
+        let values = words.clone().filter_map(|it| Some(it.split_once('=')?.1));
+        for word in words.chain(values).chain([id]) {
+            let text = if keyring.file_token(word.as_bytes()).is_some() {
+                "This is a token from --token-file or --token, which cannot be revoked and is still valid: remove it from the token \
+                 file of every node, or restart them with another --token"
+            } else if self.directory.secret().contains(word) {
+                "This is a cluster secret or a replica secret, which cannot be revoked and is still valid: replace it on every node"
+            } else {
+                continue;
+            };
+            return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        Ok(())
+    }
+
     /// Returns the caller of a request that carries an upload or download link instead of a token.
     pub fn link_caller(&self, route: Route) -> Caller<'_> {
         self.guard

@@ -13,6 +13,12 @@ pub const HIDDEN: &str = "***";
 const EXTENSIONS: [&str; 8] = ["cer", "conf", "crt", "json", "key", "pem", "toml", "txt"];
 /// A parameter of a URL is a secret if its name contains one of these.
 const SECRET_NAMES: [&str; 6] = ["credential", "key", "pass", "secret", "sig", "token"];
+/// A shorter word is not taken for a random one.
+const RANDOM_LENGTH_MIN: usize = 12;
+/// A name changes less often between letters and digits, or from small letters to capitals.
+const RANDOM_CHANGES_MIN: usize = 4;
+/// A name has no more letters and digits in a row.
+const NAME_PART_LENGTH_MAX: usize = 24;
 
 /// Returns the path of a file of secrets in quotes, or a description if it may be the secret itself.
 pub fn path(path: &Path) -> String {
@@ -25,6 +31,13 @@ pub fn path(path: &Path) -> String {
 fn looks_like_path(path: &Path) -> bool {
     let text = path.to_string_lossy();
     if text.contains("-----") || text.contains(['\n', '{', '"']) {
+        return false;
+    }
+    // A secret that was given for a folder is followed by the name of a file.
+    let folder = path.parent().unwrap_or(path);
+    let existing = folder.ancestors().find(|it| it.is_dir());
+    let missing = existing.and_then(|it| folder.strip_prefix(it).ok());
+    if looks_random(&missing.unwrap_or(folder).to_string_lossy()) {
         return false;
     }
     let extension = path.extension().and_then(|it| it.to_str());
@@ -80,13 +93,35 @@ pub fn serde_error(message: &str) -> String {
             let kind = found.split(['`', '"']).next().unwrap_or_default();
             format!("{}, expected {expected}", kind.trim_end())
         }
-        None => message.to_owned(),
+        None => words(message),
     }
 }
 
-/// Replaces the private keys in a text, and the passwords and secret parameters of its URLs, by [`HIDDEN`].
+/// Hides the words that look random in a text that was refused, and keeps names, even misspelt ones. It hides identifiers too, so
+/// it is not for other texts.
+pub fn words(text: &str) -> String {
+    let is_of_word = |it: char| it.is_ascii_alphanumeric() || "+/-_".contains(it);
+    rewrite_words(text, is_of_word, |word| {
+        looks_random(word).then(|| HIDDEN.to_owned())
+    })
+}
+
+fn looks_random(word: &str) -> bool {
+    let is_change = |(a, b): &(u8, u8)| {
+        (a.is_ascii_lowercase() && b.is_ascii_uppercase())
+            || (a.is_ascii_digit() && b.is_ascii_alphabetic())
+            || (a.is_ascii_alphabetic() && b.is_ascii_digit())
+    };
+    let changes = word.bytes().zip(word.bytes().skip(1)).filter(is_change);
+    let mut parts = word.split(['/', '-', '_']);
+    (word.len() >= RANDOM_LENGTH_MIN && changes.count() >= RANDOM_CHANGES_MIN)
+        || parts.any(|part| part.len() > NAME_PART_LENGTH_MAX)
+}
+
+/// Replaces the private keys in a text, the passwords of its URLs, and its secret parameters, variables and flags by [`HIDDEN`].
 pub fn secrets(text: &str) -> String {
-    parameters(&logins(&private_keys(text)))
+    let text = bare_logins(&logins(&private_keys(text)));
+    flags(&parameters(&text))
 }
 
 fn private_keys(text: &str) -> String {
@@ -112,17 +147,46 @@ fn logins(text: &str) -> String {
     })
 }
 
+/// Hides a login in an address whose `://` is missing or misspelt.
+fn bare_logins(text: &str) -> String {
+    let hide = |word: &str| {
+        let (start, rest) = word.split_once(':').filter(|_| !word.contains("://"))?;
+        let (login, host) = rest.rsplit_once('@')?;
+        let is_login = (login.starts_with('/') && login.contains(':')) || looks_random(login);
+        is_login.then(|| format!("{start}:{HIDDEN}@{host}"))
+    };
+    rewrite_words(text, |it| !ends_url(it), hide)
+}
+
+/// Hides the random value of a flag such as `--token`, where arguments have run into one.
+fn flags(text: &str) -> String {
+    rewrite_after("--", text, |part| {
+        let (flag, rest) = part.split_at(part.find([' ', '='])? + 1);
+        let name = flag.trim_end_matches([' ', '=']);
+        let value = rest.split(ends_url).next()?;
+        let takes_secret = SECRET_NAMES.iter().any(|it| name.ends_with(it));
+        let is_path = value.starts_with('/') || value.contains('.');
+        let is_secret = takes_secret && !is_path && looks_random(value);
+        is_secret.then(|| format!("{flag}{HIDDEN}{}", &rest[value.len()..]))
+    })
+}
+
 fn parameters(text: &str) -> String {
     // The client of an object store escapes these signs in the URLs that its errors name.
-    let signs = ["?", "&", "%3F", "%26"].into_iter();
-    signs.fold(text.to_owned(), |text, sign| {
+    let signs = [
+        "?", "&", ";", "#", ",", " ", "%3F", "%26", "%3B", "%23", "%2C", "%20",
+    ];
+    signs.into_iter().fold(text.to_owned(), |text, sign| {
         rewrite_after(sign, &text, |part| {
             let is_of_name = |it: char| it.is_ascii_alphanumeric() || it == '-' || it == '_';
             let (name, rest) = part.split_at(part.find(|it| !is_of_name(it))?);
             let value = rest.strip_prefix('=').or(rest.strip_prefix("%3D"))?;
             let end = value.find(|it| ends_url(it) || it == '&');
             let (lower, rest) = (name.to_lowercase(), &value[end.unwrap_or(value.len())..]);
-            let is_secret = SECRET_NAMES.iter().any(|it| lower.contains(it));
+            // After a space, a name in capitals is a variable's. Other names are those of the fields of a log line.
+            let is_variable = !name.contains(char::is_lowercase) && !value.starts_with('$');
+            let is_setting = sign != " " || is_variable;
+            let is_secret = is_setting && SECRET_NAMES.iter().any(|it| lower.contains(it));
             is_secret.then(|| format!("{name}={HIDDEN}{rest}"))
         })
     })
@@ -134,6 +198,23 @@ fn rewrite_after(mark: &str, text: &str, rewrite: impl Fn(&str) -> Option<String
     let mut result = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         result.extend([mark, rewrite(part).as_deref().unwrap_or(part)]);
+    }
+    result
+}
+
+/// Replaces each run of the characters of a word for which `rewrite` returns another.
+fn rewrite_words(
+    text: &str,
+    is_of_word: impl Fn(char) -> bool,
+    rewrite: impl Fn(&str) -> Option<String>,
+) -> String {
+    let mut result = String::with_capacity(text.len());
+    for part in text.split_inclusive(|it| !is_of_word(it)) {
+        let word = part.trim_end_matches(|it| !is_of_word(it));
+        result.extend([
+            rewrite(word).as_deref().unwrap_or(word),
+            &part[word.len()..],
+        ]);
     }
     result
 }
@@ -157,6 +238,11 @@ mod tests {
                 "x?region=a&secretKey=b/c&d=e",
                 "x?region=a&secretKey=***&d=e",
             ),
+            ("'s3:/ID:a/b@bucket/x'", "'s3:***@bucket/x'"),
+            ("ID:Zq7xKp3Wv9Lm@bucket", "ID:***@bucket"),
+            ("s3://b/x;secret=a b", "s3://b/x;secret=*** b"),
+            ("s3://b/x A_KEY=a token=b", "s3://b/x A_KEY=*** token=b"),
+            ("'s3://b/x --key Zq7xKp3Wv9Lm'", "'s3://b/x --key ***'"),
             ("x%3Fa%3Db%26Token%3Dc d", "x%3Fa%3Db%26Token=*** d"),
             (
                 "'-----BEGIN EC PRIVATE KEY-----\\nAb+/\n=-----END' is",
@@ -170,6 +256,7 @@ mod tests {
             "http://a:80/b@c and me@a",
             "http://[::1]/b@c",
             "file:///a@b?c=d",
+            "export A_TOKEN=$(cat a), or give --token or --key /Zq7xKp3Wv9Lm",
             "no key in PEM (-----BEGIN …-----)? a & key",
         ] {
             assert_eq!(secrets(text), text);
@@ -191,10 +278,22 @@ mod tests {
             "correct-horse",
             "/Ab+c/dE=",
             "eyJ.eyJ.c2ln",
+            "Zq7xKp3Wv9Lm/certificate.pem",
             "-----BEGIN a/b",
         ] {
             assert!(path(name.as_ref()).contains("not shown"), "{name}");
         }
+    }
+
+    #[test]
+    fn random_words_are_hidden_and_names_stay() {
+        let names =
+            "`tokn`, --s3-endpoint, AWS_SECRET_ACCESS_KEY, forcePathStyle, 2026-12-26T09:46";
+        assert_eq!(words(names), names);
+        assert_eq!(
+            words("`Zq8/Lw3+Xv7Tn2` é 3f2a9c1e-7b44-4d0a"),
+            "`***` é ***"
+        );
     }
 
     #[test]

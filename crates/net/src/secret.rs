@@ -96,6 +96,14 @@ impl ClusterSecret {
         is_signed.then_some(text)
     }
 
+    /// Whether a text is a secret of either kind.
+    pub fn contains(&self, text: &str) -> bool {
+        let (given, secrets) = (format!("Bearer {text}"), self.0.borrow());
+        secrets.all().fold(false, |known, secret| {
+            known | bool::from(secret.as_bytes().ct_eq(given.as_bytes()))
+        })
+    }
+
     /// Admits a request whose headers carry the cluster secret.
     pub fn admit(&self, headers: &HeaderMap) -> Option<AuthorizedPeer> {
         self.admit_to(OpenTo::Voters, headers)

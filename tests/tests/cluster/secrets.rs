@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
-use tidemark_tests::{free_ports, program, wait};
+use tidemark_tests::{Node, free_ports, program, wait};
 
 use crate::node_program;
 
@@ -45,8 +45,9 @@ enum Kind {
 }
 
 /// Each reader has a kind of secret, a command line, and the content of `file`. In both, `{}` stands for the secret. Leading words with
-/// `=` are variables. A line with `PATH` runs twice: with that file, and with the secret in place of its name.
-const READERS: [(Kind, &str, &str); 39] = [
+/// `=` are variables. A line with `PATH` runs twice: with that file, and with the secret in place of its name. `~` is a
+/// space within an argument.
+const READERS: [(Kind, &str, &str); 51] = [
     (Kind::Pem, "NODE --tls-cert cert.pem --tls-key PATH", "{}"),
     (
         Kind::Pem,
@@ -143,6 +144,34 @@ const READERS: [(Kind, &str, &str); 39] = [
     ),
     (Kind::Token, "NODE --join http://me:SECRET@CLOSED", ""),
     (Kind::Token, "NODE --join me:SECRET@CLOSED", ""),
+    (Kind::Token, "NODE --token~{}", ""),
+    (Kind::Token, "NODE --voter 1=http://me:a,SECRET@CLOSED", ""),
+    (Kind::Token, "NODE --via 1=http://me:a,SECRET@CLOSED", ""),
+    (Kind::Token, "NODE --credentials {}", ""),
+    (Kind::Token, "NODE --config file", "'{}' = 1"),
+    (Kind::Hex, "NODE --config file", "{} = 1"),
+    (Kind::Token, "STORE recover s3://b/p;secret=SECRET", ""),
+    (Kind::Token, "STORE recover s3:/id:SECRET@b/p", ""),
+    (
+        Kind::Token,
+        "NODE --backup-jurisdiction s3://b/p;secret=SECRET",
+        "",
+    ),
+    (
+        Kind::Token,
+        "STORE primary --listen 127.0.0.1:0 --backup s3:/id:SECRET@b/p",
+        "",
+    ),
+    (
+        Kind::Token,
+        "STORE primary --listen 127.0.0.1:0 --backup s3://b/p~AWS_SECRET_ACCESS_KEY=SECRET",
+        "",
+    ),
+    (
+        Kind::Token,
+        "STORE primary --listen 127.0.0.1:0 --backup s3://b/p~--token=SECRET",
+        "",
+    ),
     (
         Kind::Token,
         "TIDEMARK_URL=http://me:SECRET@CLOSED health --help",
@@ -176,7 +205,7 @@ async fn run(line: &str, secret: &str, content: &str, certificate: &str) -> Stri
         command.env(name, value.replace("{}", secret));
         words.next();
     }
-    command.args(words.map(|word| word.replace("{}", secret)));
+    command.args(words.map(|word| word.replace('~', " ").replace("{}", secret)));
     let ran = program::run(&mut command, wait::SOON).await;
     let ran = ran.expect("run the program");
     ran.out + &ran.err
@@ -209,6 +238,7 @@ async fn no_reader_repeats_a_mangled_secret() {
         let line = line.replace("NODE", NODE).replace("CLIENT", CLIENT);
         let line = line.replace("STORE", store).replace("CLOSED", &closed);
         let line = line.replace(":SECRET", &format!(":{TOKEN}"));
+        let line = line.replace(",SECRET", &format!(",{TOKEN}"));
         let line = line.replace("=SECRET", &format!("={TOKEN}"));
         let mut lines = vec![line.replace("PATH", "file"), line.replace("PATH", "{}")];
         lines.dedup();
@@ -248,4 +278,65 @@ async fn key_on_one_line_is_refused_with_the_cause() {
     let line = format!("{NODE} --tls-cert cert.pem --tls-key file");
     let said = run(&line, &key, "{}", &made.cert.pem()).await;
     assert!(said.contains("its line ends are lost"), "{said}");
+}
+
+#[tokio::test]
+async fn misspelt_names_are_repeated() {
+    for (arguments, content, name) in [
+        ("--token some-token --tokn-file a", "", "'--tokn-file'"),
+        ("--token~some-token", "", "'--token ***'"),
+        ("--voter first", "", "'first'"),
+        ("--config file", "tokn-file = 'a'", "`tokn-file`"),
+        ("--credentials no/such", "", "'no/such/"),
+    ] {
+        let said = run(&format!("{NODE} {arguments}"), "", content, "").await;
+        assert!(said.contains(name), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn refused_backup_leaves_no_folder() {
+    let home = tempfile::tempdir().expect("a directory");
+    let folder = home.path().join("backup?x=1");
+    let line = "primary --listen 127.0.0.1:0 --backup file://{}";
+    let said = run(line, &folder.to_string_lossy(), "", "").await;
+    assert!(said.contains("settings in it are not read"), "{said}");
+    assert!(!folder.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_records_no_secret_and_claims_no_more_than_it_knows() {
+    const IDENTIFIER: &str = "4f0c2a7d9be1463c8d5a1e7f60b2c394";
+
+    let home = tempfile::tempdir().expect("a directory");
+    let arguments = ["primary", "--token", HEX, "--cluster-secret", TOKEN];
+    let arguments = arguments.map(Into::into).into();
+    let mut node = Node::new("voter", node_program().as_ref(), home.path(), arguments);
+    node.start();
+    node.ready().await;
+    let access = format!("--url {} --token {HEX}", node.url());
+    let revoke = async |text: &str| run(&format!("token revoke {{}} {access}"), text, "", "").await;
+
+    for (secret, advice) in [(HEX, "token file"), (TOKEN, "cluster secret")] {
+        for before in ["", "Bearer ", "TOKEN=", "\""] {
+            let said = revoke(&format!("{before}{secret}")).await;
+            assert!(said.contains("cannot be revoked"), "{said}");
+            assert!(said.contains(advice) && !reveals(&said, secret), "{said}");
+        }
+    }
+    for (id, is_unusual) in [(IDENTIFIER, false), ("alice.jwt", true)] {
+        let said = revoke(id).await;
+        assert!(said.starts_with("tokens with this identifier"), "{said}");
+        assert_eq!(said.contains("warning"), is_unusual, "{said}");
+    }
+    let list = run(&format!("token list {access}"), "", "", "").await;
+    assert!(
+        list.contains(IDENTIFIER) && list.contains("alice.jwt"),
+        "{list}"
+    );
+    let recorded = list + &node.log();
+    assert!(
+        !reveals(&recorded, HEX) && !reveals(&recorded, TOKEN),
+        "{recorded}"
+    );
 }

@@ -55,8 +55,10 @@ impl Webhook {
         };
         let keys = match (secret_file, std::env::var_os(SECRET_VARIABLE)) {
             (Some(path), _) => {
-                let name = || format!("--secret-file {}", tidemark_host::redact::path(path));
-                parse_keys(&std::fs::read(path).with_context(name)?).with_context(name)?
+                let file = tidemark_host::redact::path(path);
+                let content = std::fs::read(path)
+                    .with_context(|| format!("--secret-file: cannot read {file}"))?;
+                parse_keys(&content).with_context(|| format!("--secret-file: cannot use {file}"))?
             }
             (None, Some(text)) => parse_keys(text.as_encoded_bytes()).context(SECRET_VARIABLE)?,
             (None, None) => {

@@ -15,6 +15,8 @@ use crate::terminal::note;
 
 /// A signed token usually begins with `{"alg"` or `{"typ"` in base64.
 const TOKEN_STARTS: [&str; 2] = ["eyJhbGci", "eyJ0eXAi"];
+/// The number of hexadecimal digits in an identifier that `token create` makes.
+const IDENTIFIER_LENGTH: usize = 32;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevokeArgs {
@@ -66,7 +68,19 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = parse_revoked_token(&args.revoked)?;
     let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
     let RevokedToken { id, .. } = args.node.send(revoke).await?;
-    Ok(format!("token {id} is revoked\n"))
+    if id != args.revoked.trim() {
+        return Ok(format!("token {id} is revoked\n"));
+    }
+    // Nodes do not store the valid tokens, so nobody knows whether one has this identifier. The text may be a part of a secret.
+    let is_digit = |it: u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
+    if id.len() != IDENTIFIER_LENGTH || !id.bytes().all(is_digit) {
+        note!(
+            "warning: this does not look like an identifier that `tidemark token create` makes, which has {IDENTIFIER_LENGTH} \
+             hexadecimal digits. If it is a part of a token, or the name of a file or a holder, the token is still valid: give the \
+             whole token, or its claim jti"
+        );
+    }
+    Ok("tokens with this identifier are now refused\n".to_owned())
 }
 
 /// Lists the revoked tokens that have not expired.

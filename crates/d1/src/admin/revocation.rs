@@ -33,6 +33,7 @@ pub(crate) async fn revoke(gateway: Shared, request: Request) -> Response {
         let options = RequestOptions::read(&head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let token = &RevokedToken::parse(&body.bytes)?;
+        gateway.check_identifier(&token.id)?;
         let revoke = |options| async move {
             let () = caller
                 .change(Operation::Revoke(token.clone()), &options)

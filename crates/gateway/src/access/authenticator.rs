@@ -31,7 +31,7 @@ type Identity = (Principal, Result<Option<SignedToken>, Failure>);
 /// Finds the principal and the permissions of a request.
 pub struct Authenticator {
     /// If the keyring is empty, the API requires no token.
-    pub(super) keyring: Keyring,
+    pub(crate) keyring: Keyring,
     /// The host names of this node, besides its loopback addresses.
     names: Vec<String>,
 }

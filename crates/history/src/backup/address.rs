@@ -87,11 +87,25 @@ fn text_fault(text: &str) -> Option<&'static str> {
         digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
     let is_variable = |rest: &str| rest.starts_with(|it: char| it.is_uppercase() || it == '(');
+    // systemd's specifiers and those of `date` have one letter.
+    let is_specifier = |rest: &str| {
+        rest.bytes().take_while(u8::is_ascii_alphabetic).count() == 1 && !is_escape(rest)
+    };
+    let is_setting = |rest: &str| {
+        let is_of_name = |it: char| it.is_ascii_alphanumeric() || it == '_' || it == '-';
+        let after_name = rest.trim_start_matches(is_of_name);
+        after_name.len() < rest.len() && after_name.starts_with('=')
+    };
     if text.ends_with([' ', '\'']) || text.contains(|it: char| it.is_control() || it == '"') {
         Some("it has a quote, a line end or a final space, which would count as part of the name")
     } else if text.contains(" --") || text.contains("://") {
         Some("it has another flag or address in it")
-    } else if text.contains(['{', '<']) || after('$').any(is_variable) {
+    } else if after(' ').any(is_setting) {
+        Some("settings after it are not read, but count as part of the name")
+    } else if text.contains(['{', '<'])
+        || after('$').any(is_variable)
+        || after('%').any(is_specifier)
+    {
         Some("it has a variable or a placeholder that nothing has replaced")
     } else if after('%').any(is_escape) {
         Some("escapes such as %20 are not decoded, so it needs the characters themselves")
@@ -112,6 +126,7 @@ mod tests {
             "s3://backups",
             "s3://backups.example.com/a/b/",
             "s3://Old_Bucket/env=prod",
+            "s3://backups/My Shop/env=prod/50%off",
             "s3://backups/me@example.com/12:00/100%",
             "file:///mnt/My Disk #2/c$/tidemark",
         ] {
@@ -142,6 +157,9 @@ mod tests {
             ("s3://b/x --backup-key k", "another flag"),
             ("s3://${BUCKET}/x", "variable"),
             ("s3://b/$(CELL)", "variable"),
+            ("s3://b/%H", "variable"),
+            ("file:///srv/%i-backup", "variable"),
+            ("s3://b/x AWS_REGION=eu", "settings"),
             ("file:///srv/my%20disk", "not decoded"),
             ("file://~/x", "whole path"),
         ] {

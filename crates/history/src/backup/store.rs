@@ -133,6 +133,10 @@ impl BackupStore {
             if !folder.starts_with('/') {
                 return Err(refuse("its path is relative"));
             }
+            // A folder that is not there holds no backup that could go on, and a refusal must not leave one behind.
+            if mistake.is_some() && matches!(std::fs::exists(folder), Ok(false)) {
+                return Err(refuse("its folder does not exist"));
+            }
             match std::fs::create_dir_all(folder) {
                 Err(error) if is_not_writable(&error) => {
                     return Err(refuse(&format!("{error}. {NOT_WRITABLE_ADVICE}")));
