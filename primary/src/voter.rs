@@ -41,7 +41,7 @@ use crate::cells::moves::VoterCopies;
 use crate::config::PrimaryConfig;
 use crate::databases::{Databases, Installer};
 use crate::error::PrimaryError;
-use crate::history::{PastStates, VoterPast, finish_backup, open_archive};
+use crate::history::{PastStates, VoterPast, confirm_last_date, finish_backup, open_archive};
 use crate::leader::LeaderResources;
 use crate::leader_tracker::{LeaderTracker, timeouts_factor};
 use crate::membership::Membership;
@@ -325,6 +325,7 @@ impl Primary {
             self.tracker.serving.send_replace(None);
             self.stop.cancel();
             self.context.open.end_all();
+            confirm_last_date(&self.history).await;
             if let Err(error) = self.consensus.snapshot(STOP_DEADLINE).await {
                 tracing::warn!(%error, "no last checkpoint; the log makes up for it at the next start");
             }

@@ -1,23 +1,11 @@
 //! The trait through which the history accesses a voter's databases.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tidemark_engine::OpenDatabase;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, LocalId, Position};
-
-/// How far a voter has followed its cell's Raft log.
-#[derive(Clone, Copy, Debug)]
-pub struct LogProgress {
-    /// The index of the last entry that the voter knows to be committed.
-    pub committed: u64,
-    /// How long ago the cell had committed no later entry.
-    pub age: Duration,
-    /// The index of the last entry that the voter has applied.
-    pub applied: u64,
-}
 
 /// The databases of a voter, whether open or closed as idle.
 #[async_trait]
@@ -56,8 +44,12 @@ pub trait Databases: Send + Sync + 'static {
     /// Resolves when this voter has received a message from a leader, and has applied all that was committed by then.
     async fn caught_up(&self) {}
 
-    /// Returns how far this voter has followed its cell. `None` until it has heard from a leader.
-    fn log_progress(&self) -> Option<LogProgress>;
+    /// Returns an index of the Raft log that covers all that the cell had committed before the call, as for a linearizable read.
+    /// Returns `None` if a majority does not confirm one within a few seconds.
+    async fn read_index(&self) -> Option<u64>;
+
+    /// Returns the index of the last entry that this voter has applied.
+    fn applied_index(&self) -> Option<u64>;
 
     /// Whether the copy of some database is damaged, so that its history cannot begin.
     fn has_damaged_copy(&self) -> bool {

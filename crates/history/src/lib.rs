@@ -16,4 +16,4 @@ pub use archive::{
     REMOTE_PAGES_MAX, RemoteState, RestoredCell, RetentionPins, StateAtTime, history_is_whole,
     inherit_history, is_history_marked_deleted, routes,
 };
-pub use databases::{Databases, LogProgress};
+pub use databases::Databases;

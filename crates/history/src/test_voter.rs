@@ -21,7 +21,7 @@ use tidemark_protocol::{
     Failure, Incarnation, LocalId, PageNo, Position, Seq, Statement, Transaction,
 };
 
-use crate::{Archive, ArchiveConfig, Databases, LogProgress, PastPages};
+use crate::{Archive, ArchiveConfig, Databases, PastPages};
 
 pub(crate) const TABLE: &str = "CREATE TABLE t(n)";
 pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -237,13 +237,12 @@ impl Databases for Voter {
         Some(self.databases.lock().get(&database)?.clone())
     }
 
-    fn log_progress(&self) -> Option<LogProgress> {
-        let progress = LogProgress {
-            committed: 0,
-            age: Duration::ZERO,
-            applied: 0,
-        };
-        (!self.is_cut_off.load(Ordering::Relaxed)).then_some(progress)
+    async fn read_index(&self) -> Option<u64> {
+        (!self.is_cut_off.load(Ordering::Relaxed)).then_some(0)
+    }
+
+    fn applied_index(&self) -> Option<u64> {
+        Some(0)
     }
 
     async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {

@@ -38,19 +38,37 @@ impl Source {
 }
 
 impl SourceSet<'_> {
+    /// Returns the latest time up to which a source of the current cell has this database, and whether that time is confirmed.
+    pub(super) fn date_of(&self, database: LocalId) -> Option<(u64, bool)> {
+        let current = self.sources.iter().filter(|it| !self.is_earlier(it));
+        let dated = current.filter(|it| it.ends_cover(database));
+        let dates = dated.filter_map(|it| Some((it.ends_ms()?, it.ends.is_confirmed)));
+        dates.max()
+    }
+
+    /// Returns a message for each backup that was never complete, unless another source answers for this database.
+    pub(super) fn incomplete_backups(&self, database: LocalId) -> Vec<String> {
+        let current = self.sources.iter().filter(|it| !self.is_earlier(it));
+        // A history of an earlier release may be whole without a time.
+        let answers =
+            |it: &&Source| it.log.is_some() || (!it.ends.is_confirmed && it.has_whole_history());
+        let is_incomplete =
+            |it: &&&Source| it.is_backup() && it.ends.is_confirmed && it.ends.complete_ms == 0;
+        let mut incomplete = Vec::from_iter(current.clone().filter(is_incomplete));
+        incomplete.retain(|_| self.date_of(database).is_none() && !current.clone().any(answers));
+        let why = "this backup was never complete: its voter had not caught up with its cell, or had not uploaded every database";
+        Vec::from_iter(incomplete.iter().map(|it| format!("{}: {why}", it.name)))
+    }
+
     /// Returns the report's caveat that lost writes to these databases may go undetected. `None` if a Raft log or the target time
     /// rules that out. The catalogue stands for all databases.
     pub(crate) fn detection_caveat(&self, goal: Goal, databases: &[LocalId]) -> Option<String> {
-        let current = self.sources.iter().filter(|it| !self.is_earlier(it));
-        if current.clone().any(|it| it.log.is_some()) {
+        let mut current = self.sources.iter().filter(|it| !self.is_earlier(it));
+        if current.any(|it| it.log.is_some()) {
             return None;
         }
-        let date_of = |database: &LocalId| {
-            let dated = current.clone().filter(|it| it.ends_cover(*database));
-            let dates = dated.filter_map(|it| Some((it.ends_ms()?, it.ends.is_confirmed)));
-            dates.max()
-        };
-        let Some((known_ms, is_confirmed)) = databases.iter().map(date_of).min().flatten() else {
+        let dates = databases.iter().map(|it| self.date_of(*it));
+        let Some((known_ms, is_confirmed)) = dates.min().flatten() else {
             return Some(
                 "no source records how far its databases went, so missing last writes or a missing folder would not show. \
                  A voter records that once it has caught up with its cell and its history has every database, and a backup once all of \
@@ -58,7 +76,7 @@ impl SourceSet<'_> {
                     .to_owned(),
             );
         };
-        if matches!(goal, Goal::Time(time_ms) if time_ms <= known_ms) {
+        if is_confirmed && matches!(goal, Goal::Time(time_ms) if time_ms <= known_ms) {
             return None;
         }
         let doubt = match is_confirmed {

@@ -10,6 +10,7 @@
 //! | the end of another history, or a replica's journal | the logs of a majority of the voters, if they are no older |
 //! | a torn end that is older than a crash explains, or the folder of a history without any write | as in the previous row |
 //! | a batch of a backup | a later batch with that database; or a log or intact backup with a transaction as new as the batch |
+//! | a backup that was never complete | a log, or a history or backup that was complete at some time |
 //! | a log | the other logs, entry by entry |
 //!
 //! If all sources are intact but stale, the missing writes cannot be detected, and no loss is reported.
@@ -231,7 +232,7 @@ impl SourceSet<'_> {
         let is_current = |source: &Source| !self.is_earlier(source);
         let logs = evidence.logs.iter();
         let logs: Vec<_> = logs.filter(|it| is_current(it.logs.voters[0])).collect();
-        let mut damage = Vec::new();
+        let mut damage = self.incomplete_backups(evidence.database);
         for DatabaseLogs { logs, .. } in &logs {
             let gaps = logs.replay.gaps.iter();
             damage.extend(gaps.map(|gap| format!("{}: {gap}", logs.name)));

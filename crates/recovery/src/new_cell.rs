@@ -12,7 +12,7 @@ use tidemark_catalogue::Catalogue;
 use tidemark_consensus::{RestoredRequests, is_copy};
 use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_engine::{Prepared, check_file};
-use tidemark_history::backup::BackupStore;
+use tidemark_history::backup::{BackupStore, record_key};
 use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, SystemClock};
 use tidemark_protocol::env::Clock;
@@ -222,6 +222,13 @@ fn fill_data_directory(
     for reason in left_out.context("carry the history over")? {
         workspace.note(format!("left out of the history: {reason}"));
     }
+    if let Some(key) = remains.sources.iter().find_map(|it| it.backup_key.as_ref()) {
+        record_key(data, key).with_context(|| format!("write to '{}'", data.display()))?;
+        workspace.note(
+            "the old backup was encrypted: with --backup, the new voter needs --backup-key too"
+                .to_owned(),
+        );
+    }
     sleep_past_epoch(epoch);
     let ended = tidemark_primary::end_restore(data, positions, epoch);
     ended.with_context(|| format!("write to '{}'", data.display()))?;
@@ -359,8 +366,7 @@ fn find_all(
              also names the databases that were created, moved or deleted after these states"
         )?;
     }
-    let mut dated = remains.sources.iter().filter(|it| it.ends_ms().is_some());
-    let is_known = dated.any(|it| !remains.is_earlier(it) && it.ends_cover(LocalId::CATALOGUE));
+    let is_known = matches!(remains.date_of(LocalId::CATALOGUE), Some((_, true)));
     let verdict = match (lacking.is_empty(), limit, is_known) {
         (false, ..) => format!(
             "lacks writes to {}, or may, and has the rest",

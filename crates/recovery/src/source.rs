@@ -13,7 +13,7 @@ use tidemark_archive::{Ends, Salvage};
 use tidemark_catalogue::Catalogue;
 use tidemark_consensus::SalvagedLog;
 use tidemark_engine::Stored;
-use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup};
+use tidemark_history::backup::{BackupStore, BatchGap, Download, FoundBackup, recorded_key};
 use tidemark_history::history_is_whole;
 use tidemark_host::data_directory::{ARCHIVE, DATABASES, IDENTITY, LOCK, SET_ASIDE};
 use tidemark_host::{DiskPath, if_exists, redact};
@@ -51,6 +51,8 @@ pub(crate) struct Source {
     pub(super) listings: HashMap<LocalId, (CatalogueEntry, Position)>,
     /// A replica's copies of other cells' databases, which the recovery ignores.
     pub(super) foreign: BTreeSet<LocalId>,
+    /// The name of the key of this backup, or of this voter's backup.
+    pub(super) backup_key: Option<String>,
     /// Whether the source is the target directory of an unfinished recovery.
     is_unfinished: bool,
     backup: Option<Backup>,
@@ -162,6 +164,8 @@ impl Source {
             history: folder(ARCHIVE),
             ends: ends::read(&directory.join(ARCHIVE)),
             log: SalvagedLog::read(directory),
+            // A damaged directory must not fail a recovery.
+            backup_key: recorded_key(directory).unwrap_or_default(),
             is_unfinished: restore_is_unfinished(directory),
             ..Self::default()
         }
@@ -248,6 +252,7 @@ impl Source {
         }
         self.history = Some(fetch.folder().to_owned());
         self.gaps = fetch.gaps();
+        self.backup_key = fetch.key().map(str::to_owned);
         let fetched = RefCell::default();
         self.backup = Some(Backup { fetch, fetched });
         Ok(())

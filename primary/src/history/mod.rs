@@ -1,6 +1,7 @@
 //! Connects a voter to `tidemark_history`: opens its archive, gives it access to the databases and the members, and starts its tasks.
 
 mod past_states;
+mod read_index;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +17,7 @@ use tidemark_catalogue::moves::{self, RowState};
 use tidemark_cells::Voter as _;
 use tidemark_consensus::{LogIndex, MemberStatus};
 use tidemark_engine::{Database, OpenDatabase};
-use tidemark_history::{Archive, ArchiveConfig, Databases, LogProgress, Peer, backup};
+use tidemark_history::{Archive, ArchiveConfig, Databases, Peer, backup};
 use tidemark_host::{Environment, Tasks};
 use tidemark_net::PeerClient;
 use tidemark_protocol::placement::CellId;
@@ -86,6 +87,13 @@ pub(crate) fn spawn_history_tasks(
         let test_bytes = history.config.backup_test_bytes;
         let upload = backup::run(databases(), archive(), store, test_bytes, stop.clone());
         tasks.spawn("copy the history", upload);
+    }
+}
+
+/// Lets the history and the backup be dated at this voter's stop. Consensus must still run.
+pub(crate) async fn confirm_last_date(history: &PastStates) {
+    if let Some(archive) = &history.archive {
+        archive.confirm_date().await;
     }
 }
 
@@ -193,18 +201,12 @@ impl Databases for PastStates {
         }
     }
 
-    fn log_progress(&self) -> Option<LogProgress> {
-        // No other voter commits anything while this one serves.
-        let age = match self.tracker.serves_with_quorum() {
-            true => Duration::ZERO,
-            false => self.tracker.contact.time_since_contact(),
-        };
-        let now = self.consensus.metrics();
-        Some(LogProgress {
-            committed: now.cell_committed?.0,
-            age,
-            applied: now.applied?.0,
-        })
+    async fn read_index(&self) -> Option<u64> {
+        read_index::confirmed(self).await
+    }
+
+    fn applied_index(&self) -> Option<u64> {
+        Some(self.consensus.metrics().applied?.0)
     }
 
     fn has_damaged_copy(&self) -> bool {

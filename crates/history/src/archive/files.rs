@@ -34,6 +34,10 @@ impl Archive {
         &self,
         all: bool,
     ) -> Result<(SyncedFiles, Ends), HistoryError> {
+        // A stopping voter has asked for the last time before it left its cell.
+        if !self.upload_status().stopping.is_cancelled() {
+            self.confirm_date().await;
+        }
         let applied_ms = self.applied_ms();
         let taken = self.on_writer(move |writer| writer.take_synced(all, applied_ms));
         taken.await.map_err(|_| HistoryError::Stopped)

@@ -485,9 +485,10 @@ impl Archive {
             if self.is_paused() {
                 self.resume().await;
             }
-            let applied_ms = self.applied_ms();
             let has_grown = !self.shared.grown.lock().is_empty();
             if has_grown || self.shared.queued.used() > 0 {
+                self.confirm_date().await;
+                let applied_ms = self.applied_ms();
                 let written = self.on_writer(move |writer| {
                     writer.write_all();
                     writer.confirm_complete(applied_ms);

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::gaps::{BatchGap, Batches};
 use super::object_names::{
     COVERAGE_FILE, OBJECT_BYTES_MAX, SEPARATE_STORE_PREFIX, database_of, is_batch,
-    is_complete_marker, is_ends, is_image, missing, name_prefix, parse_part_name,
+    is_complete_marker, is_ends, is_image, key_of, missing, name_prefix, parse_part_name,
     split_jurisdiction,
 };
 use super::{BackupError, BackupStore, batch, blocking, ends, io};
@@ -50,6 +50,7 @@ pub struct Download {
     ends: Vec<String>,
     /// Whether the first upload of all databases had not ended.
     is_first_upload: bool,
+    key: Option<String>,
 }
 
 /// One of the backups in a store.
@@ -224,7 +225,8 @@ impl Download {
         let parts = listed.files.values().flat_map(|ranges| &ranges.remote);
         let parts = parts.map(|(_, name)| name);
         let names = parts.chain(&listed.batches).chain(&listed.ends);
-        backup.check_keys(names.map(String::as_str))?;
+        backup.check_keys(names.clone().map(String::as_str))?;
+        let key = names.rev().find_map(|name| key_of(name)).map(str::to_owned);
         let is_wanted = |file: &str| wanted.is_none_or(|wanted| wanted.contains(file));
         let files = listed.files.into_iter();
         let mut download = Self {
@@ -240,6 +242,7 @@ impl Download {
             ends: listed.ends,
             // A jurisdiction's store has no catalogue and no such marker. Its first list of all databases follows a pass.
             is_first_upload: listed.has_catalogue && !listed.is_complete,
+            key,
         };
         download.add_batches(listed.batches, &is_wanted).await?;
         Ok(download)
@@ -248,6 +251,11 @@ impl Download {
     /// Returns the folder that receives the files.
     pub fn folder(&self) -> &DiskPath {
         &self.folder
+    }
+
+    /// Returns the name of a key that the backup is encrypted with, if it has an encrypted object.
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
     }
 
     /// The databases of which the backup has any file.

@@ -31,6 +31,8 @@ pub(super) fn is_full_list(name: &str) -> bool {
 
 /// Reads the newest list of all databases among these objects, and the changes after it. Also returns a message for each object that
 /// is damaged. `is_first_upload` says that no pass has ended yet, so that the list is the one from before the first.
+///
+/// The result is confirmed and has the time zero if the backup was never complete, and its voter would have recorded that.
 pub(super) async fn read(
     backup: &ObjectReader,
     mut names: Vec<String>,
@@ -39,6 +41,23 @@ pub(super) async fn read(
     // Use only the main store's lists, which cover all databases. A jurisdiction's lists are for reading its store alone.
     names.retain(|name| split_jurisdiction(name).0.is_none());
     names.sort_unstable();
+    let (mut ends, damage) = read_last_list(backup, &mut names, is_first_upload).await?;
+    // A restarted voter may end a pass before it knows a time. The time of an earlier pass still holds.
+    while ends.complete_ms == 0 && ends.is_confirmed && !names.is_empty() {
+        let (earlier, _) = read_last_list(backup, &mut names, is_first_upload).await?;
+        if earlier.is_whole && earlier.complete_ms > 0 {
+            (ends.complete_ms, ends.is_confirmed) = (earlier.complete_ms, earlier.is_confirmed);
+        }
+    }
+    Ok((ends, damage))
+}
+
+/// Reads the last list of all databases and the changes after it, and removes them from the sorted `names`.
+async fn read_last_list(
+    backup: &ObjectReader,
+    names: &mut Vec<String>,
+    is_first_upload: bool,
+) -> Result<(Ends, Vec<String>), BackupError> {
     let first = names.iter().rposition(|name| is_full_list(name));
     let passed = first.filter(|_| !is_first_upload);
     let passed = passed.map(|first| run_of(&names[first]).to_owned());
@@ -58,7 +77,8 @@ pub(super) async fn read(
             damage.push(format!("'{name}' is damaged: {reason}"));
         }
         let has_passed = is_full_list(&name) || passed.as_deref() == Some(run_of(&name));
-        if ends.complete_ms == 0 || !(ends.is_confirmed || has_passed) {
+        let loses_date = ends.complete_ms == 0 && date.0 > 0;
+        if loses_date || !(ends.is_confirmed || has_passed) {
             (ends.complete_ms, ends.is_confirmed) = date;
         }
     }

@@ -24,6 +24,19 @@ pub(super) enum KeyRecord {
     Key(String),
 }
 
+/// Returns the name of the key that the voter of this data directory has last encrypted its backup with.
+pub fn recorded_key(directory: &DiskPath) -> io::Result<Option<String>> {
+    Ok(match KeyRecord::read(&directory.join(BACKUP_ENCRYPTION))? {
+        Some(KeyRecord::Key(name)) => Some(name),
+        Some(KeyRecord::Never | KeyRecord::Unknown) | None => None,
+    })
+}
+
+/// Records in a recovered data directory that its data was backed up with the key of this name.
+pub fn record_key(directory: &DiskPath, name: &str) -> io::Result<()> {
+    KeyRecord::Key(name.to_owned()).save(&directory.join(BACKUP_ENCRYPTION))
+}
+
 impl KeyRecord {
     pub(super) fn path(archive: &Archive) -> DiskPath {
         archive.data_directory().join(BACKUP_ENCRYPTION)
@@ -54,7 +67,7 @@ impl KeyRecord {
     /// Returns the error of a voter that has this record and no key.
     pub(super) fn refusal(&self, archive: &Archive) -> BackupError {
         let reason = match self {
-            Self::Key(name) => format!("this voter has encrypted its backup with key {name}"),
+            Self::Key(name) => format!("this voter, or one that it was recovered from, has encrypted its backup with key {name}"),
             Self::Never | Self::Unknown => {
                 "an earlier release made this voter's backup, the store does not show that it was unencrypted".to_owned()
             }

@@ -55,6 +55,7 @@ pub use self::download::{Download, FoundBackup};
 pub use self::error::BackupError;
 use self::error::io;
 pub use self::gaps::BatchGap;
+pub use self::key_record::{record_key, recorded_key};
 pub use self::store::BackupStore;
 use crate::{Archive, Databases};
 

@@ -8,7 +8,7 @@
 //! 3. After the bytes, it uploads the new last positions of their histories ([`ends`]). Their time dates the backup, so an idle
 //!    voter sends an empty list now and then. The time stands still while the stores may lack a write to any database: until the
 //!    first pass has ended, while a database is left out, and while the history itself is not complete.
-//! 4. Each minute, before and after a pass and at a stop, it checks that one of its objects is still in each store. If not, it begins anew.
+//! 4. Before each upload of new bytes, and before and after a pass, it checks that one of its objects is still in each store. If not, it begins anew.
 //! 5. When the voter stops, the uploader sends the new bytes at once ([`super::finish`]).
 //!
 //! If the store is unreachable, the uploader keeps retrying, and never blocks requests. Failed deletions are retried in the next pass.
@@ -44,8 +44,6 @@ use crate::archive::{Archive, ErasedSet, HistoryError, SyncedFiles};
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
 /// The time between two `ends` objects in a store that gets no writes. Each costs a request, and another one in a restore.
 const DATE_EVERY: Duration = Duration::from_secs(60);
-/// The time between two checks that nobody has emptied a store.
-const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// The time between two passes, which compare all local files with the store.
 const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The time between two passes while a database is not uploaded because its jurisdiction is unknown.
@@ -234,15 +232,10 @@ impl Uploader {
         retry.end();
         loop {
             self.run_full_pass().await?;
-            let (passed, mut checked) = (Instant::now(), Instant::now());
+            let passed = Instant::now();
             let is_erased = self.archive.backup_erasure().await? >= self.erased.number;
             while passed.elapsed() < self.next_pass_delay(is_erased) {
                 self.wait_for_round().await;
-                let is_stopping = self.archive.upload_status().stopping.is_cancelled();
-                if is_stopping || checked.elapsed() >= CHECK_EVERY {
-                    self.check_not_emptied().await?;
-                    checked = Instant::now();
-                }
                 self.upload_changes().await?;
             }
             // A pass would upload the files again, but not the objects that name the store's key and cell.
@@ -251,7 +244,7 @@ impl Uploader {
     }
 
     /// Records the key before the first upload. Without a key, fails unless the backup is known to have had none.
-    async fn record_key(&self) -> Result<(), TaskError> {
+    pub(super) async fn record_key(&self) -> Result<(), TaskError> {
         let path = KeyRecord::path(&self.archive);
         let read = path.clone();
         let read = self.archive.on_thread(move || KeyRecord::read(&read));
@@ -264,7 +257,13 @@ impl Uploader {
             (None, Some(KeyRecord::Unknown)) if self.stored().await?.is_unencrypted() => {
                 KeyRecord::Never
             }
-            (None, Some(record)) => return Err(record.refusal(&self.archive).into()),
+            (None, Some(record)) => {
+                // No pass will follow, which would notice that the store has lost the backup.
+                if !self.stored().await?.is_complete {
+                    self.archive.reset_upload_progress().await?;
+                }
+                return Err(record.refusal(&self.archive).into());
+            }
         };
         let save = move || record.save(&path).map_err(io("write", &path));
         Ok(self.archive.on_thread(save).await??)
@@ -447,8 +446,9 @@ impl Uploader {
         Ok(stored)
     }
 
-    /// Uploads the bytes that were written since the last call.
+    /// Uploads the bytes that were written since the last call, unless a store was emptied.
     pub(super) async fn upload_changes(&mut self) -> Result<(), TaskError> {
+        self.check_not_emptied().await?;
         self.upload_round(false).await
     }
 

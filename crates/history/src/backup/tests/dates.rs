@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::backup::ends;
+use crate::backup::key_record::KeyRecord;
 use crate::backup::object_names::{COMPLETE, is_ends};
 
 async fn uploader(voter: &Arc<Voter>, store: &BackupStore) -> Uploader {
@@ -106,7 +107,7 @@ async fn store_that_is_emptied_takes_the_date_with_it() {
         assert_eq!(voter.archive.uploaded_until(), 1);
         // The store is emptied again during the pass.
         empty().await;
-        restarted.check_not_emptied().await.unwrap_err();
+        restarted.upload_changes().await.unwrap_err();
     }
 }
 
@@ -143,4 +144,48 @@ async fn time_of_an_earlier_release_counts_only_after_a_pass_of_the_same_run() {
     assert_eq!(date_after("02-bb", 5, false).await, 4, "after a restart");
     assert_eq!(date_after("02-bb", 6, true).await, 6);
     assert_eq!(date_after("02-bb", 7, false).await, 7);
+}
+
+/// A recovery reports a backup that was never complete. One that a cut-off voter has continued is not such a backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn pass_without_a_time_keeps_that_of_an_earlier_pass() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let store = sound(&Arc::default(), None);
+    let backup = store.within(&voter.archive.backup_name().await.unwrap());
+    voter.is_cut_off.store(true, Ordering::Relaxed);
+    uploader(&voter, &store)
+        .await
+        .run_full_pass()
+        .await
+        .unwrap();
+    for (run, complete_ms, expected) in [("f1-aa", 0, 0), ("f2-aa", 5, 5), ("f3-aa", 0, 5)] {
+        let record = Ends {
+            complete_ms,
+            is_confirmed: true,
+            is_whole: true,
+            ..Ends::default()
+        };
+        let name = ends::name(run, 0, &record);
+        backup.create(&name, record.encode().into()).await.unwrap();
+        let there = TempDir::new().unwrap();
+        let download = Download::begin(&store, there.path()).await.unwrap();
+        let (ends, _) = download.ends().await.unwrap();
+        assert_eq!((ends.complete_ms, ends.is_confirmed), (expected, true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgraded_voter_that_may_not_upload_to_its_emptied_store_has_no_date() {
+    let home = TempDir::new().unwrap();
+    let voter = Voter::start(home.path()).await;
+    let mut before = uploader(&voter, &sound(&Arc::default(), None)).await;
+    before.run_full_pass().await.unwrap();
+    assert!(voter.archive.uploaded_until() > 1);
+    KeyRecord::Unknown
+        .save(&KeyRecord::path(&voter.archive))
+        .unwrap();
+    let upgraded = uploader(&voter, &sound(&Arc::default(), None)).await;
+    upgraded.record_key().await.unwrap_err();
+    assert_eq!(voter.archive.uploaded_until(), 1);
 }

@@ -188,8 +188,7 @@ async fn store_that_was_emptied_is_noticed_and_filled_again() {
             .remove(&Vec::from_iter(objects.map(|(name, _)| name)))
             .await;
         voter.write(&orders, INSERT).await;
-        uploader.upload_changes().await.unwrap();
-        uploader.check_not_emptied().await.unwrap_err();
+        uploader.upload_changes().await.unwrap_err();
     }
 }
 
