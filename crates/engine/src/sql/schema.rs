@@ -33,7 +33,7 @@ pub(super) enum SchemaChange {
     None,
     /// The schema is right only if this transaction commits.
     Uncommitted,
-    /// The schema must be loaded anew even if this transaction commits, because it has returned to a savepoint or gathered statistics.
+    /// The schema must be loaded anew even if this transaction commits, because it has returned to a savepoint or changed statistics.
     /// SQLite keeps its verdict that an index is of little use when it loads new statistics.
     Outdated,
 }

@@ -310,12 +310,18 @@ fn the_writer_forgets_a_format_version_of_fts5_that_was_never_committed() {
 
 #[test]
 fn the_writer_uses_an_index_that_an_earlier_analyze_found_useless() {
-    let mut node = Node::new();
-    node.commit(SKEWED);
-    node.commit("UPDATE t SET b = a");
-    node.commit("ANALYZE");
-    let updated = node.execute("UPDATE t SET a = 0 WHERE b = 7").1;
-    assert!(updated.statements[0].statistics.rows_read < 10);
+    for renewal in [
+        "ANALYZE",
+        "DROP TABLE sqlite_stat1; DROP TABLE sqlite_stat4",
+        "DELETE FROM sqlite_stat1; DELETE FROM sqlite_stat4; ANALYZE sqlite_schema",
+    ] {
+        let mut node = Node::new();
+        node.commit(SKEWED);
+        node.commit("UPDATE t SET b = a");
+        node.commit(renewal);
+        let updated = node.execute("UPDATE t SET a = 0 WHERE b = 7").1;
+        assert!(updated.statements[0].statistics.rows_read < 10, "{renewal}");
+    }
 }
 
 /// Full-text search keeps the words of new rows in memory, in an object that a reload of the schema leaves behind.

@@ -39,7 +39,7 @@ pub(crate) struct StatementFacts {
     pub(crate) trigger_calls_changes: bool,
     /// The statement runs `integrity_check` or `quick_check`, as a PRAGMA or as a table.
     pub(crate) checks_integrity: bool,
-    /// The statement may gather statistics: it is an `ANALYZE`, or runs `optimize` as a PRAGMA or as a table.
+    /// The statement may change the statistics: it is an `ANALYZE`, runs `optimize` as a PRAGMA or as a table, or changes their tables.
     pub(crate) analyzes: bool,
     /// The statement is a VACUUM outside of a transaction.
     pub(crate) vacuum: bool,
@@ -75,6 +75,7 @@ impl StatementFacts {
         match action.code {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
                 self.rows = true;
+                self.analyzes |= action.first.is_some_and(|it| it.starts_with("sqlite_stat"));
                 self.writes_migrations |=
                     !action.is_indirect && action.first.is_some_and(is_migration_table);
                 self.note_written(action);
