@@ -309,8 +309,14 @@ impl ClientBuilder {
 
 /// Validates `url` as a node's base URL, and returns it without a trailing slash.
 pub(crate) fn base_url(url: &str) -> Result<String, String> {
-    let parsed = Url::parse(url)
-        .map_err(|error| format!("'{url}' is not a URL such as https://host:port: {error}"))?;
+    let parsed = Url::parse(url).map_err(|error| {
+        // A text without a colon may be a token that was given in the URL's place.
+        let shown = match url.contains(':') {
+            true => format!("'{url}'"),
+            false => "the node's address".to_owned(),
+        };
+        format!("{shown} is not a URL such as https://host:port: {error}")
+    })?;
     match parsed.scheme() {
         "http" => {}
         "https" if cfg!(feature = "tls") => {}

@@ -174,7 +174,7 @@ fn flags(text: &str) -> String {
 fn parameters(text: &str) -> String {
     // The client of an object store escapes these signs in the URLs that its errors name.
     let signs = [
-        "?", "&", ";", "#", ",", " ", "%3F", "%26", "%3B", "%23", "%2C", "%20",
+        "?", "&", ";", "#", ",", " ", "\n", "\t", "%3F", "%26", "%3B", "%23", "%2C", "%20",
     ];
     signs.into_iter().fold(text.to_owned(), |text, sign| {
         rewrite_after(sign, &text, |part| {
@@ -183,9 +183,9 @@ fn parameters(text: &str) -> String {
             let value = rest.strip_prefix('=').or(rest.strip_prefix("%3D"))?;
             let end = value.find(|it| ends_url(it) || it == '&');
             let (lower, rest) = (name.to_lowercase(), &value[end.unwrap_or(value.len())..]);
-            // After a space, a name in capitals is a variable's. Other names are those of the fields of a log line.
+            // After white space, a name in capitals is a variable's. Other names are those of the fields of a log line.
             let is_variable = !name.contains(char::is_lowercase) && !value.starts_with('$');
-            let is_setting = sign != " " || is_variable;
+            let is_setting = !sign.trim().is_empty() || is_variable;
             let is_secret = is_setting && SECRET_NAMES.iter().any(|it| lower.contains(it));
             is_secret.then(|| format!("{name}={HIDDEN}{rest}"))
         })
@@ -242,6 +242,7 @@ mod tests {
             ("ID:Zq7xKp3Wv9Lm@bucket", "ID:***@bucket"),
             ("s3://b/x;secret=a b", "s3://b/x;secret=*** b"),
             ("s3://b/x A_KEY=a token=b", "s3://b/x A_KEY=*** token=b"),
+            ("s3://b/x\nA_KEY=a b", "s3://b/x\nA_KEY=*** b"),
             ("'s3://b/x --key Zq7xKp3Wv9Lm'", "'s3://b/x --key ***'"),
             ("x%3Fa%3Db%26Token%3Dc d", "x%3Fa%3Db%26Token=*** d"),
             (

@@ -77,7 +77,7 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
         note!(
             "warning: this does not look like an identifier that `tidemark token create` makes, which has {IDENTIFIER_LENGTH} \
              hexadecimal digits. If it is a part of a token, or the name of a file or a holder, the token is still valid: give the \
-             whole token, or its claim jti"
+             whole token, or its claim jti. The text is now in the nodes' logs, so change it if it is a secret"
         );
     }
     Ok("tokens with this identifier are now refused\n".to_owned())
