@@ -40,7 +40,8 @@ impl Databases {
         let mut document = json!({ "database": name, "to": bookmark });
         if !args.no_preview {
             let compared = with_spinner("comparing", client.restore_changes(uuid, past)).await;
-            let changes = compared.context("preview the restore")?;
+            let changes =
+                compared.context("preview the restore, which --no-preview would leave out")?;
             document["differences"] = json!(changes.differences);
             if !changes.uncounted.is_empty() {
                 document["uncounted"] = json!(changes.uncounted);
