@@ -310,8 +310,8 @@ impl ClientBuilder {
 /// Validates `url` as a node's base URL, and returns it without a trailing slash.
 pub(crate) fn base_url(url: &str) -> Result<String, String> {
     let parsed = Url::parse(url).map_err(|error| {
-        // A text without a colon may be a token that was given in the URL's place.
-        let shown = match url.contains(':') {
+        // One word without a colon may be a token that was given in the URL's place.
+        let shown = match url.contains([':', ' ']) {
             true => format!("'{url}'"),
             false => "the node's address".to_owned(),
         };

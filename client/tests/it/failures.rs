@@ -382,6 +382,7 @@ async fn retry_after_beyond_the_deadline_ends_the_call_at_once() {
 fn every_fault_of_the_settings_is_named_and_the_token_is_not() {
     let error = Client::builder("ftp://x")
         .url("not a url")
+        .url("hush")
         .account("a/b")
         .token("hush\nhush")
         .deadline(Duration::ZERO)
