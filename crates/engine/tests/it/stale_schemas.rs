@@ -443,11 +443,11 @@ fn a_read_with_a_step_limit_leaves_a_large_schema_to_another_thread() {
 fn a_pragma_sees_the_newest_schema_alone_in_a_transaction_and_in_a_view() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t (a)");
-    let list = [statement("PRAGMA index_list(t)")];
     for way in 0..3 {
+        let list = [statement(&format!("PRAGMA index_list(new{way})"))];
         node.read("SELECT * FROM t");
         let transaction = (way == 1).then(|| PinnedRead::begin(&node.database).unwrap());
-        node.commit(&format!("CREATE INDEX i{way} ON t (a)"));
+        node.commit(&format!("CREATE TABLE new{way} (a UNIQUE)"));
         let mut rows = Rows::default();
         match transaction {
             Some(mut open) => drop(open.read(&list, &soon(), &mut rows).unwrap()),
@@ -457,7 +457,7 @@ fn a_pragma_sees_the_newest_schema_alone_in_a_transaction_and_in_a_view() {
                 view.read_tracked(&list, &soon(), &mut rows).result.unwrap();
             }
         }
-        assert_eq!(rows.statements[0].rows.len(), way + 1);
+        assert_eq!(rows.statements[0].rows.len(), 1, "way {way}");
     }
 }
 
