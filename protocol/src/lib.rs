@@ -70,7 +70,7 @@ pub use node::{
     Admin, Call, Execute, Executed, Exported, Health, Lists, Names, Node, Operation, Rules, Sql,
 };
 pub use placement::CellId;
-pub use position::{Epoch, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
+pub use position::{Epoch, FILE_HEADER_BYTES, PAGE_SIZE, PageNo, Position, Seq, StateChecksum};
 pub use reads::Reads;
 pub use regions::Regions;
 pub use retry::Retry;

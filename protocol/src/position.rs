@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The page size in bytes. It is fixed, because the Raft log, the replica stream and the page hashes depend on it.
 pub const PAGE_SIZE: usize = 4096;
+/// The size of SQLite's file header. The rest of page 1 is the root of `sqlite_schema`.
+pub const FILE_HEADER_BYTES: usize = 100;
 
 /// Number of a page in its database file, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, derive_more::Display)]

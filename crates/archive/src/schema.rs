@@ -6,13 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use tidemark_protocol::node::{SchemaEdit, SchemaEditKind};
-use tidemark_protocol::{PAGE_SIZE, PageNo};
+use tidemark_protocol::{FILE_HEADER_BYTES, PAGE_SIZE, PageNo};
 
 use crate::PageMap;
 
 /// The b-tree of the schema begins on this page, after the header of the file.
 pub(crate) const ROOT: PageNo = PageNo(1);
-const FILE_HEADER_BYTES: usize = 100;
 const INTERIOR: u8 = 5;
 const LEAF: u8 = 13;
 /// A row up to this size lies wholly in its leaf.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use tidemark_protocol::PageNo;
+use tidemark_protocol::{FILE_HEADER_BYTES, PageNo};
 
 use crate::change::{Change, Sink, Table};
 use crate::cursor::Rows;
 use crate::error::{Error, Result};
-use crate::node::FILE_HEADER_BYTES;
 use crate::pages::{Pager, Pages};
 use crate::pairing::report_rows;
 use crate::renames;

@@ -4,14 +4,12 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use tidemark_protocol::PAGE_SIZE;
+use tidemark_protocol::{FILE_HEADER_BYTES, PAGE_SIZE};
 
 use crate::error::{Result, corrupt};
 use crate::pages::{Image, LONG_RECORD_BYTES, Pager, u32_at};
 use crate::record::varint;
 
-/// Page 1 begins with the header of the file.
-pub(crate) const FILE_HEADER_BYTES: usize = 100;
 /// The payload bytes of an overflow page, after the pointer to the next one.
 const OVERFLOW_BYTES: usize = PAGE_SIZE - 4;
 /// SQLite's limits on how much of a record is stored in its cell rather than in overflow pages.

@@ -16,7 +16,9 @@
 use std::io;
 use std::ops::Range;
 
-use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder};
+use tidemark_protocol::{
+    FILE_HEADER_BYTES, PAGE_SIZE, PageNo, Seq, Transaction, TransactionBuilder,
+};
 
 use super::Owner;
 use crate::error::{EngineError, ExecuteError};
@@ -25,7 +27,6 @@ use crate::files::genesis;
 use crate::files::hash::page_hash;
 use crate::files::spill::Spill;
 use crate::owner::overlay::PAGES_BYTES_MAX;
-use crate::read::schema_pages::FILE_HEADER_BYTES;
 use crate::read::snapshot::{ONCE_CORRECTED_BIT, ONCE_CORRECTED_BYTE, read_schema};
 use crate::sql::run_control::Stamp;
 

@@ -6,15 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_protocol::{PAGE_SIZE, PageNo};
+use tidemark_protocol::{FILE_HEADER_BYTES, PAGE_SIZE, PageNo};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::read::snapshot::Snapshot;
 use crate::state::connection_pool::HEADER_FIELDS;
 
 const FIRST: PageNo = PageNo(1);
-/// The size of SQLite's file header. The rest of page 1 is the root of `sqlite_schema`.
-pub(crate) const FILE_HEADER_BYTES: usize = 100;
 
 #[derive(Debug)]
 pub(crate) struct SchemaPages {

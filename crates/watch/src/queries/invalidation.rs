@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use tidemark_engine::Batch;
-use tidemark_protocol::{PAGE_SIZE, PageNo};
+use tidemark_protocol::{FILE_HEADER_BYTES, PAGE_SIZE, PageNo};
 
 /// A pseudo-page that every batch counts as written, for answers that any write invalidates.
 pub(super) const ANY: PageNo = PageNo(0);
@@ -20,8 +20,6 @@ pub(super) const ANY: PageNo = PageNo(0);
 pub(super) const SCHEMA: PageNo = PageNo(1);
 
 const SCHEMA_VERSION: Range<usize> = 40..44;
-/// The size of SQLite's file header. The rest of page 1 is the root of `sqlite_schema`.
-const FILE_HEADER_BYTES: usize = 100;
 /// The first byte of an interior page of a rowid table.
 const TABLE_INTERIOR: u8 = 5;
 /// From this page count on, an overflow page can also begin with the byte `TABLE_INTERIOR`.

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use tidemark_host::DiskPath;
 use tidemark_protocol::{
-    LocalId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction, TransactionBuilder,
-    TransactionHeader,
+    FILE_HEADER_BYTES, LocalId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction,
+    TransactionBuilder, TransactionHeader,
 };
 
 use super::{AssemblyError, OldPages, PAGES_MAX, PartialFile};
@@ -26,7 +26,6 @@ use crate::files::at;
 use crate::files::hash::LOCK_PAGE;
 use crate::files::spill::Spill;
 use crate::images::rebuild::Prepared;
-use crate::read::schema_pages::FILE_HEADER_BYTES;
 
 /// Most pages of a delta, 1 GiB.
 const DELTA_PAGES_MAX: usize = 1 << 18;
