@@ -83,11 +83,11 @@ impl Primary {
                 self.resources.check_rejoined()?;
                 self.export_database(id, options, deadline, output).await
             }),
-            Operation::ExportPast(id, at, options, output) => stream(move |leader| async move {
+            Operation::ExportPast(id, at, options, output) => change(move |leader| async move {
                 let export = leader.export_past(id, at, options, deadline, output);
                 within(deadline, export).await?
             }),
-            Operation::Pull(id, wanted, output) => stream(move |leader| async move {
+            Operation::Pull(id, wanted, output) => change(move |leader| async move {
                 let pulled = deadline.timeout(leader.pull(id, wanted, output, deadline));
                 pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
             }),
@@ -209,6 +209,8 @@ where
 }
 
 /// Work that succeeds by a commit, or finds nothing to change in a term that was confirmed before it began.
+///
+/// A download also runs as such work. The term is confirmed before its first byte, so an election need not spoil it.
 fn change<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
 where
     T: Into<OperationResult> + 'w,
@@ -224,15 +226,6 @@ where
     F: Future<Output = Result<T, Failure>> + Send + 'w,
 {
     at_leader(move |leader| work(leader).map(Pending::unconfirmed))
-}
-
-/// Work that sends its output while it runs. The term is confirmed before the first byte, so an election need not spoil a download.
-fn stream<'w, T, F>(work: impl FnOnce(Leader<'w>) -> F + Send + 'w) -> Work<'w>
-where
-    T: Into<OperationResult> + 'w,
-    F: Future<Output = Result<T, Failure>> + Send + 'w,
-{
-    change(work)
 }
 
 #[cfg(test)]
