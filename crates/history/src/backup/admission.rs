@@ -33,17 +33,17 @@ pub fn admit<'a>(
             Ok(()) | Err(_) => {}
         }
         let path = KeyRecord::path(archive);
-        let record = match (KeyRecord::of(store), KeyRecord::read(&path)?) {
-            (None, Some(record @ KeyRecord::Key(_))) => return Ok(Err(record.refusal(archive))),
-            (Some(record), _) | (None, Some(record)) => record,
-            (None, None) if has_backup && last.as_ref() == Some(&stores) => KeyRecord::Unknown,
-            (None, None) if has_backup => {
+        let record = match KeyRecord::next(KeyRecord::read(&path)?, store, archive) {
+            Err(error) => return Ok(Err(error)),
+            Ok(Some(record)) => record,
+            Ok(None) if has_backup && last.as_ref() == Some(&stores) => KeyRecord::Unknown,
+            Ok(None) if has_backup => {
                 tracing::warn!(
                     "the backup is not encrypted, and this voter has no record of whether its former one was: if so, set backup-key"
                 );
                 KeyRecord::Never
             }
-            (None, None) => KeyRecord::Never,
+            Ok(None) => KeyRecord::Never,
         };
         if !has_run || !has_backup {
             let reset = archive.reset_upload_progress().await;

@@ -42,9 +42,17 @@ impl KeyRecord {
         archive.data_directory().join(BACKUP_ENCRYPTION)
     }
 
-    /// Returns the record that this store's key calls for, if it has a key.
-    pub(super) fn of(store: &BackupStore) -> Option<Self> {
-        Some(Self::Key(store.keys.as_ref()?.name().to_owned()))
+    /// Returns the record that follows `last` once the voter uses `store`. Fails if the voter has had a key and the store has none.
+    pub(super) fn next(
+        last: Option<Self>,
+        store: &BackupStore,
+        archive: &Archive,
+    ) -> Result<Option<Self>, BackupError> {
+        match (&store.keys, last) {
+            (Some(keys), _) => Ok(Some(Self::Key(keys.name().to_owned()))),
+            (None, Some(last @ Self::Key(_))) => Err(last.refusal(archive)),
+            (None, last) => Ok(last),
+        }
     }
 
     pub(super) fn read(path: &DiskPath) -> io::Result<Option<Self>> {

@@ -248,22 +248,20 @@ impl Uploader {
         let path = KeyRecord::path(&self.archive);
         let read = path.clone();
         let read = self.archive.on_thread(move || KeyRecord::read(&read));
-        let record = match (
-            KeyRecord::of(&self.store),
-            read.await?.map_err(io("read", &path))?,
-        ) {
-            (Some(record), _) => record,
-            (None, None | Some(KeyRecord::Never)) => return Ok(()),
-            (None, Some(KeyRecord::Unknown)) if self.stored().await?.is_unencrypted() => {
-                KeyRecord::Never
-            }
-            (None, Some(record)) => {
-                // No pass will follow, which would notice that the store has lost the backup.
-                if !self.stored().await?.is_complete {
-                    self.archive.reset_upload_progress().await?;
-                }
-                return Err(record.refusal(&self.archive).into());
-            }
+        let last = read.await?.map_err(io("read", &path))?;
+        let mut next = KeyRecord::next(last, &self.store, &self.archive);
+        if matches!(next, Ok(Some(KeyRecord::Unknown))) {
+            next = match self.stored().await?.is_unencrypted() {
+                true => Ok(Some(KeyRecord::Never)),
+                false => Err(KeyRecord::Unknown.refusal(&self.archive)),
+            };
+        }
+        // No pass follows a refusal, so none would notice that the store has lost the backup.
+        if next.is_err() && !self.stored().await?.is_complete {
+            self.archive.reset_upload_progress().await?;
+        }
+        let Some(record) = next? else {
+            return Ok(());
         };
         let save = move || record.save(&path).map_err(io("write", &path));
         Ok(self.archive.on_thread(save).await??)
