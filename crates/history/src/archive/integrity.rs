@@ -163,12 +163,14 @@ fn log(database: LocalId, name: Option<&str>, integrity: &Integrity) {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::sync::Arc;
+
     use tidemark_host::TempDir;
     use tidemark_host::budget::Holder;
 
     use super::*;
     use crate::archive::restore_test::has_failed_test;
-    use crate::test_voter::{INSERT, TABLE, Voter};
+    use crate::test_voter::{INSERT, TABLE, TestDatabase, Voter};
 
     /// Returns the checks that ran, the corrupt databases, and the unchecked ones.
     fn figures(archive: &Archive) -> (u64, i64, i64) {
@@ -180,15 +182,24 @@ mod tests {
         )
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn corrupt_database_is_counted_until_it_is_mended_and_nothing_else_changes() {
-        let home = TempDir::new().unwrap();
+    /// Starts a voter with one corrupt database, and runs a round of checks. Also returns that database and the results.
+    async fn check_corrupt_database(
+        home: &TempDir,
+    ) -> (Arc<Voter>, Arc<TestDatabase>, HashMap<LocalId, Checked>) {
         let voter = Voter::start(home.path()).await;
-        let (archive, orders) = (&voter.archive, voter.create(None).await);
+        let orders = voter.create(None).await;
         voter.write(&orders, TABLE).await;
         voter.write_past_an_index(&orders).await;
         let mut results = HashMap::new();
-        archive.check_due(&*voter, &mut results).await;
+        voter.archive.check_due(&*voter, &mut results).await;
+        (voter, orders, results)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn corrupt_database_is_counted_until_it_is_mended_and_nothing_else_changes() {
+        let home = TempDir::new().unwrap();
+        let (voter, orders, mut results) = check_corrupt_database(&home).await;
+        let archive = &voter.archive;
         assert_eq!(figures(archive), (2, 1, 0));
 
         // No repair begins, and retention goes on.
@@ -207,12 +218,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn incomplete_check_clears_no_finding_and_a_deletion_does() {
         let home = TempDir::new().unwrap();
-        let voter = Voter::start(home.path()).await;
-        let (archive, orders) = (&voter.archive, voter.create(None).await);
-        voter.write(&orders, TABLE).await;
-        voter.write_past_an_index(&orders).await;
-        let mut results = HashMap::new();
-        archive.check_due(&*voter, &mut results).await;
+        let (voter, orders, mut results) = check_corrupt_database(&home).await;
+        let archive = &voter.archive;
         voter.write(&orders, INSERT).await;
 
         let open = voter.wake(orders.id()).await.unwrap();
