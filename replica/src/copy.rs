@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
-use tidemark_engine::Database;
+use tidemark_engine::{Control, Database};
 use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, Strand};
 use tidemark_protocol::{LocalId, Position, Transaction};
@@ -243,10 +243,12 @@ impl DatabaseCopy {
 
     /// Returns the size in bytes and the number of user tables, or `None` if the files were never open.
     pub(crate) fn measure(&self) -> Option<(u64, u64)> {
+        const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+        let control = Control::until(std::time::Instant::now() + COUNT_TIMEOUT);
         match self.peek() {
             Some(open) => Some((
                 open.database.file_size(),
-                open.database.table_count().unwrap_or_default(),
+                open.database.table_count(&control).unwrap_or_default(),
             )),
             None => *self.measured.lock(),
         }

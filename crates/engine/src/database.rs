@@ -1,5 +1,6 @@
 //! A database as readers see it.
 
+use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ use crate::owner::Owner;
 use crate::read::branch_view::{BranchView, StatePages};
 use crate::read::read_queue::{ReadPermit, ReadQueue};
 use crate::read::reader_wal::ReaderWal;
-use crate::read::readers::{Reader, Readers};
-use crate::read::snapshot::Snapshot;
+use crate::read::readers::{QUICK_SCHEMA_PAGES_MAX, Reader, Readers};
+use crate::read::snapshot::{Snapshot, read_schema};
 use crate::read::time_slices::CpuQueues;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, RunError, RunOptions, Sql, Texts};
@@ -235,24 +236,42 @@ impl Database {
 
     /// Counts the tables, without SQLite's own. It parses no SQL, so that a corrupt database can still be described, restored and
     /// deleted. If the pages of the schema are malformed, it counts the tables before the fault.
-    pub fn table_count(&self) -> Result<u64, ReadError> {
-        let snapshot = self.snapshot().map_err(|_| self.shared.damaged_error())?;
+    ///
+    /// With a step limit, it fails on a large schema as a read does.
+    pub fn table_count(&self, control: &Control) -> Result<u64, ReadError> {
+        match self.count_tables(control) {
+            Ok(_) if self.shared.is_damaged() => Err(self.shared.damaged_error()),
+            counted => counted.map_err(|error| read_error(error, &self.shared, control)),
+        }
+    }
+
+    fn count_tables(&self, control: &Control) -> Result<u64, RunError> {
+        let snapshot = self.snapshot().map_err(RunError::Storage)?;
+        let failed = |source: io::Error| at("read the schema of", &self.shared.path)(source);
+        let is_late = || Instant::now() >= control.deadline;
+        let read = |page, into: &mut _| match is_late() {
+            true => Err(failed(io::ErrorKind::TimedOut.into())),
+            false => snapshot.read(page, into),
+        };
+        let pages_max = match control.steps_max {
+            Some(_) => QUICK_SCHEMA_PAGES_MAX,
+            None => usize::MAX,
+        };
         let mut count = 0;
-        let counted = snapshot.read_schema(usize::MAX, &mut |row| {
+        let walked = read_schema((&read, snapshot.page_count()), pages_max, &mut |row| {
             let start = row.name.get(..7).unwrap_or_default();
             count += u64::from(row.is_table && !start.eq_ignore_ascii_case(b"sqlite_"));
         });
-        match counted {
-            Err(tidemark_rows::Error::Read { source, .. }) => {
-                let error = RunError::Storage(at("read the schema of", &self.shared.path)(source));
-                Err(read_error(
-                    error,
-                    &self.shared,
-                    &Control::until(Instant::now()),
-                ))
-            }
-            Ok(_) | Err(_) => Ok(count),
-        }
+        let Err(tidemark_rows::Error::Read { source, .. }) = walked else {
+            return Ok(count);
+        };
+        Err(if source.kind() == io::ErrorKind::FileTooLarge {
+            RunError::Budget
+        } else if is_late() {
+            RunError::Deadline
+        } else {
+            RunError::Storage(failed(source))
+        })
     }
 }
 

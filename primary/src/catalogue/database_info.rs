@@ -1,9 +1,11 @@
 //! Describes databases for the API.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tidemark_catalogue::Catalogue;
 use tidemark_directory::Listing;
+use tidemark_engine::{Control, Database, ReadError};
 use tidemark_host::Deadline;
 use tidemark_protocol::node::DatabaseInfo;
 use tidemark_protocol::placement::CellId;
@@ -17,6 +19,8 @@ use crate::failures::{not_leading, read_failure};
 const BRANCH_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a listing waits for this node's view of the catalogue to reach the position sent to replicas.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the tables of a database may be counted.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes a database from the catalogue alone, as if it were empty.
 pub(crate) fn describe(
@@ -74,8 +78,11 @@ impl CatalogueView {
                 .await?;
         }
         info.file_size = handle.database().file_size();
-        let unread = |error| read_failure(error, info.uuid, Duration::ZERO);
-        info.num_tables = handle.database().table_count().map_err(unread)?;
+        let unread = |error| read_failure(error, info.uuid, COUNT_TIMEOUT);
+        info.num_tables = self
+            .count_tables(handle.database())
+            .await?
+            .map_err(unread)?;
         let default = self.databases.context.database_bytes_max;
         info.default_size_limit = default.filter(|_| info.size_limit.is_none());
         if info.size_limit.or(default).is_some() {
@@ -83,5 +90,23 @@ impl CatalogueView {
             info.used_size = Some(used.map_err(|error| unread(error.into()))?);
         }
         Ok(info)
+    }
+
+    /// Counts a small schema on this thread, so that a description does not wait behind long queries, and a large one on a SQL thread.
+    async fn count_tables(
+        &self,
+        database: &Arc<Database>,
+    ) -> Result<Result<u64, ReadError>, Failure> {
+        let control = || Control::until(Instant::now() + COUNT_TIMEOUT);
+        let counted = database.table_count(&Control {
+            steps_max: Some(0),
+            ..control()
+        });
+        if !matches!(counted, Err(ReadError::Budget { .. })) {
+            return Ok(counted);
+        }
+        let database = Arc::clone(database);
+        let count = move || database.table_count(&control());
+        self.databases.context.on_sql_thread(count).await
     }
 }

@@ -16,7 +16,7 @@ use crate::state::idle::LastUse;
 use crate::state::shared::Shared;
 
 /// A schema with more pages takes too long to load for a read with a step limit.
-const QUICK_SCHEMA_PAGES_MAX: usize = 16;
+pub(crate) const QUICK_SCHEMA_PAGES_MAX: usize = 16;
 
 /// A read-only connection, and the virtual WAL that knows the position of its snapshot.
 #[derive(Debug)]

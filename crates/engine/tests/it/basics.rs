@@ -3,7 +3,7 @@
 use tidemark_engine::{CheckpointMode, ReadError};
 use tidemark_protocol::{Seq, Value};
 
-use crate::support::{Node, statement, with};
+use crate::support::{Node, soon, statement, with};
 
 #[test]
 fn a_new_database_is_at_genesis_and_readable() {
@@ -15,7 +15,7 @@ fn a_new_database_is_at_genesis_and_readable() {
     assert_eq!(at, position);
     assert_eq!(rows.integer(), 0);
     assert_eq!(node.database.file_size(), 4096);
-    assert_eq!(node.database.table_count().unwrap(), 0);
+    assert_eq!(node.database.table_count(&soon()).unwrap(), 0);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Instant;
 
 use tidemark_engine::{
     Admission, Control, ExecuteError, Growth, PinnedRead, ReadError, UsedPages, page_hash,
@@ -392,10 +393,29 @@ fn a_database_whose_schema_cannot_be_parsed_is_counted_and_restored() {
     node.try_read(&[statement("SELECT * FROM present")])
         .unwrap_err();
 
-    assert_eq!(node.database.table_count().unwrap(), 1);
+    assert_eq!(node.database.table_count(&soon()).unwrap(), 1);
     node.restore(&sound);
     node.commit("INSERT INTO present VALUES (1)");
     node.assert_intact("after the restore");
+}
+
+#[test]
+fn counting_tables_keeps_to_the_step_limit_and_the_deadline() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t (a)");
+    let quickly = Control {
+        steps_max: Some(10_000),
+        ..soon()
+    };
+    assert_eq!(node.database.table_count(&quickly).unwrap(), 1);
+    let wide = "a".repeat(1000);
+    let tables = (0..100).map(|number| format!("CREATE TABLE t{number} ({wide});"));
+    node.commit(&String::from_iter(tables));
+    let large = node.database.table_count(&quickly);
+    assert!(matches!(large, Err(ReadError::Budget { .. })), "{large:?}");
+    let late = node.database.table_count(&Control::until(Instant::now()));
+    assert!(matches!(late, Err(ReadError::Deadline)), "{late:?}");
+    assert_eq!(node.database.table_count(&soon()).unwrap(), 101);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use tidemark_host::TempDir;
 use tidemark_protocol::dump::DumpOptions;
 
 use super::{export, export_with, has_shell, import, shell};
-use crate::support::Node;
+use crate::support::{Node, soon};
 
 /// Each of these is legal in a schema, and fails when it is used.
 const UNUSABLE: [&str; 10] = [
@@ -68,7 +68,7 @@ fn views_and_triggers_that_cannot_run_are_exported_and_imported() {
 fn views_that_cannot_run_do_not_keep_tables_from_being_counted() {
     let mut node = Node::new();
     node.commit(&format!("CREATE TABLE kept(a); {}", UNUSABLE.join(";")));
-    assert_eq!(node.database.table_count().unwrap(), 1);
+    assert_eq!(node.database.table_count(&soon()).unwrap(), 1);
 }
 
 #[test]
