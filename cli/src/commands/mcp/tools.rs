@@ -182,7 +182,8 @@ impl Tools {
         table: Option<String>,
         at: Option<String>,
     ) -> anyhow::Result<String> {
-        let objects = self.read(database, SCHEMA, vec![table.into()], at).await?;
+        let uuid = self.uuid(database).await?;
+        let objects = self.read(uuid, SCHEMA, vec![table.into()], at).await?;
         let objects = objects.await?.results.pop().unwrap_or_default();
         let objects = objects.typed::<(String, String, String)>()?.rows;
         let mut answer = Answer::default();
@@ -209,9 +210,8 @@ impl Tools {
             .flatten()
             .map(parameter)
             .collect::<Result<_, _>>()?;
-        let query = self
-            .read(&arguments.database, &sql, params, arguments.at)
-            .await?;
+        let uuid = self.uuid(&arguments.database).await?;
+        let query = self.read(uuid, &sql, params, arguments.at).await?;
         let (mut rows, mut answer, mut count) = (query.stream().await?, Answer::default(), 0);
         answer.add(&rows.next_result().await?.unwrap_or_default());
         let has_more = 'all: loop {
@@ -245,12 +245,11 @@ impl Tools {
     /// Prepares a query that sees every acknowledged write, or a past state. The node refuses it if it would write.
     async fn read(
         &self,
-        database: &str,
+        uuid: String,
         sql: &str,
         params: Vec<Value>,
         at: Option<String>,
     ) -> anyhow::Result<tidemark_client::Batch> {
-        let uuid = self.uuid(database).await?;
         let past = self.past(&uuid, at).await?;
         let database = self.client.database(uuid);
         let batch = database

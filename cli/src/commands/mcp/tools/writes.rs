@@ -138,7 +138,10 @@ impl Tools {
             "write must not drop a table; use migrate for that"
         );
         let select = read_only::query(&arguments.select, COPIED_ROWS_MAX + 1).context("select")?;
-        let source = arguments.from_database.as_ref().unwrap_or(&info.uuid);
+        let source = match &arguments.from_database {
+            Some(other) => self.uuid(other).await?,
+            None => info.uuid.clone(),
+        };
         let read = self.read(source, &select, Vec::new(), arguments.at).await?;
         let rows = read
             .await
