@@ -292,11 +292,12 @@ impl Owner {
         let Some((pages, pages_after, purpose)) = sealed else {
             return Ok(None);
         };
+        self.sql.assert_began_at(self.tip.checksum());
         let recorded = self
             .admit(&pages, pages_after, Some(purpose))
             .and_then(|()| self.record(base, pages, pages_after, stamp, answer));
         match &recorded {
-            Ok(made) => self.sql.settle(base.checksum, made.header().next.checksum),
+            Ok(made) => self.sql.settle(made.header().next.checksum),
             Err(_) => self.drop_commit()?,
         }
         recorded.map(Some)
@@ -453,6 +454,7 @@ impl Owner {
         options: RunOptions<'_>,
         sink: &mut S,
     ) -> Result<RunOutcome, RunError> {
+        self.sql.assert_began_at(self.tip.checksum());
         let turns = self.turns.as_ref().filter(|_| !options.is_step_limited());
         let turns = turns.map(|turns| turns.begin(options.control.deadline));
         self.sql.connection().set_time_slicer(turns);
@@ -494,6 +496,11 @@ impl Owner {
         stamp: &Stamp,
         answer: &[u8],
     ) -> Result<Transaction, ExecuteError> {
+        assert_eq!(
+            base.checksum,
+            self.tip.checksum(),
+            "a record must begin at the tip"
+        );
         self.zero_fill_new_pages(&mut pages, pages_after)
             .map_err(|source| self.spill_error(source))?;
         let images = (0..pages.image_count()).map(|index| pages.image(index));

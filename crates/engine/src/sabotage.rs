@@ -48,3 +48,45 @@ pub(crate) fn ignores_schema_rows() -> bool {
     fail_point!("sabotage::pool_schema", |_| true);
     false
 }
+
+/// Whether to inject a fault that lets the writer keep its schema after its pages were refused, discarded, applied or restored.
+pub(crate) fn keeps_writer_schema() -> bool {
+    fail_point!("sabotage::writer_schema", |_| true);
+    false
+}
+
+/// Whether to inject a fault that keeps the schema and the cached statements after a rollback, or a return to a savepoint.
+pub(crate) fn keeps_schema_after_rollback() -> bool {
+    fail_point!("sabotage::rollback_schema", |_| true);
+    false
+}
+
+/// Whether to inject a fault that keeps the cached statements when a client's setting changes how they are compiled.
+pub(crate) fn keeps_statements_after_setting() -> bool {
+    fail_point!("sabotage::setting_statements", |_| true);
+    false
+}
+
+/// Whether to inject a fault that lets readers notice another schema only by its version.
+pub(crate) fn keeps_reader_schema() -> bool {
+    fail_point!("sabotage::reader_schema", |_| true);
+    false
+}
+
+/// Whether an injected fault leaves it to SQLite to notice another schema. It does not for an `EXPLAIN`, a description or some errors,
+/// so those statements are compiled again. Otherwise they would give the fault away at once.
+pub(crate) fn trusts_schema_version() -> bool {
+    keeps_writer_schema() || keeps_reader_schema()
+}
+
+/// Whether to inject a fault that lets a restore raise the schema version only if the past state has another one.
+pub(crate) fn keeps_version_at_restore() -> bool {
+    fail_point!("sabotage::restore_version", |_| true);
+    false
+}
+
+/// Whether to inject a fault that lets the writer keep its schema after it has committed other statistics.
+pub(crate) fn keeps_writer_statistics() -> bool {
+    fail_point!("sabotage::writer_statistics", |_| true);
+    false
+}

@@ -19,6 +19,7 @@ use super::script::Input;
 use super::{Owner, Sealed};
 use crate::error::{EngineError, ExecuteError};
 use crate::ffi::ProgressHook;
+use crate::sabotage;
 use crate::sql::run_control::Control;
 use crate::sql::{Access, Sql};
 use crate::state::connection_pool::schema_to_share;
@@ -53,13 +54,17 @@ impl OwnerConnection {
         self.state = KnownState::None;
     }
 
-    /// Notes that the transaction has ended, and that the database is as SQLite left it: at the checksum `after`.
-    pub(super) fn settle(&mut self, before: StateChecksum, after: StateChecksum) {
+    /// Panics unless the connection's transaction began at `tip`. Its schema and its cached pages belong to no other state.
+    pub(super) fn assert_began_at(&self, tip: StateChecksum) {
         assert_eq!(
             self.state,
-            KnownState::Changing(before),
+            KnownState::Changing(tip),
             "the pages of a database changed during its transaction"
         );
+    }
+
+    /// Notes that the transaction has ended, and that the database is as SQLite left it: at the checksum `after`.
+    pub(super) fn settle(&mut self, after: StateChecksum) {
         self.state = KnownState::Idle(after);
     }
 
@@ -146,7 +151,8 @@ impl Owner {
         let known = std::mem::replace(&mut self.sql.state, KnownState::Changing(checksum));
         // Only a panic leaves a shared connection here.
         let is_private = (self.sql.sql.as_ref()).is_some_and(|sql| !sql.connection().is_shared());
-        if !is_private || known != KnownState::Idle(checksum) {
+        if !is_private || (known != KnownState::Idle(checksum) && !sabotage::keeps_writer_schema())
+        {
             self.sql.sql = None;
             let mut sql = self.shared.connect(self.wal.clone())?;
             sql.follow_older_writers(Arc::clone(&self.shared.options.has_older_writers));

@@ -389,7 +389,7 @@ fn spill_error(error: &io::Error) -> Code {
 impl VirtualWal for Overlay {
     /// The page cache is never stale, because the owner closes a connection that knows another state.
     fn begin_read(&mut self) -> Result<bool, Code> {
-        Ok(false)
+        Ok(sabotage::keeps_writer_schema())
     }
 
     /// Also drops the running transaction's pages. SQLite skips `undo` after a failed cache spill, and the pages would otherwise leak

@@ -15,6 +15,7 @@ use crate::ffi::{Code, VirtualWal};
 use crate::read::branch_view::StatePages;
 use crate::read::schema_pages::SchemaPages;
 use crate::read::snapshot::Snapshot;
+use crate::sabotage;
 use crate::state::shared::{Shared, SnapshotInfo};
 
 /// The most pages that a view keeps for its tracked reads.
@@ -101,6 +102,9 @@ impl ReaderWal {
 
     /// Whether the pinned state has the pages from which the connection loaded its schema.
     pub(crate) fn has_same_schema(&mut self) -> bool {
+        if sabotage::keeps_reader_schema() {
+            self.schema_state = self.pinned;
+        }
         if self.schema_state != self.pinned
             && let (Some(pages), Some(snapshot), None) =
                 (&mut self.schema_pages, &self.snapshot, &self.branch)

@@ -18,6 +18,7 @@ use super::run::Run;
 use super::{Access, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
+use crate::sabotage;
 use crate::sql::authorizer::pragmas::{
     CASE_SENSITIVE_LIKE, DOUBLE_QUOTED_STRINGS, Pragma, SETTINGS, Setting,
 };
@@ -89,7 +90,7 @@ impl Sql {
             Ok(())
         };
         turned.map_err(|code| engine_error(&self.connection, code, "turn a switch"))?;
-        if setting.affects_sql {
+        if setting.affects_sql && !sabotage::keeps_statements_after_setting() {
             // SQLite compiles all statements again. Their facts would be stale: with foreign keys on, one may write to more tables.
             self.cached.clear();
         }

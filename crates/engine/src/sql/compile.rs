@@ -15,6 +15,7 @@ use super::run::{Run, WRONG_PARAM_COUNT};
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
+use crate::sabotage;
 use crate::sql::authorizer::StatementFacts;
 use crate::sql::sql_buffer::SqlBuffer;
 
@@ -226,6 +227,13 @@ impl Sql {
         let was_open = !connection.is_autocommit();
         let _account = connection.open_account();
         let (mut compiled, mut facts) = prepare();
+        if sabotage::trusts_schema_version()
+            && head.verb != Verb::Define
+            && (compiled.is_err() || head.is_explained || run.describe_only)
+        {
+            self.read_schema();
+            (compiled, facts) = prepare();
+        }
         // The double-quoted words may come from a schema that SQLite has just loaded.
         let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
         if head.verb != Verb::Define && is_in_doubt {

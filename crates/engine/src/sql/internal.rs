@@ -3,9 +3,11 @@
 use std::ffi::CStr;
 
 use super::errors::{engine_error, failure};
+use super::schema::SchemaChange;
 use super::{RunError, Sql};
 use crate::error::EngineError;
 use crate::ffi::{Code, Connection, Prepared};
+use crate::sabotage;
 
 impl Sql {
     /// Opens a transaction that takes its snapshot with the first statement that reads.
@@ -40,6 +42,9 @@ impl Sql {
 
     /// Rolls back whatever is open. An open transaction that cannot be rolled back is fatal.
     pub(crate) fn roll_back(&mut self) -> Result<(), EngineError> {
+        if sabotage::keeps_schema_after_rollback() {
+            self.schema_change = SchemaChange::None;
+        }
         if self.connection.is_autocommit() {
             // SQLite did so itself. If FTS5 was reading at that moment, the snapshot remains until another transaction ends.
             if !self.connection.has_snapshot() {

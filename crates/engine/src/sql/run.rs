@@ -14,6 +14,7 @@ use super::{
     Access, PendingStatistics, RunError, RunOptions, Sql, like_guard, search_caches, view_depth,
 };
 use crate::ffi::{Code, Prepared, Step, take_double_quoted_strings};
+use crate::sabotage;
 use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
 use crate::sql::authorizer::{StatementFacts, StepCost, uses_d1_messages};
 
@@ -155,6 +156,7 @@ impl Sql {
         }
         let StatementFacts {
             schema,
+            analyzes,
             savepoint,
             sets_double_quotes,
             rows,
@@ -166,10 +168,10 @@ impl Sql {
         } = *prepared.facts();
         self.ran_volatile |= volatile | pragma;
         match run.options.access {
-            Access::Write if prepared.facts().analyzes => {
-                self.schema_change = SchemaChange::Outdated
+            Access::Write if analyzes && !sabotage::keeps_writer_statistics() => {
+                self.schema_change = SchemaChange::Outdated;
             }
-            Access::Write if schema => self.begin_schema_change(),
+            Access::Write if schema || analyzes => self.begin_schema_change(),
             Access::Write | Access::Read => {}
         }
         run.allows_double_quotes &= !sets_double_quotes && !savepoint;

@@ -24,6 +24,7 @@ use tidemark_protocol::sql::tokens;
 use super::errors::{engine_error, error_with_code, failure};
 use super::{RunError, Sql};
 use crate::ffi::{Code, refusal, take_memory_growth};
+use crate::sabotage;
 
 /// Whether the connection itself has run a statement that may have changed its schema or its statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -107,7 +108,7 @@ impl Sql {
 
     /// Drops what the transaction has derived from a schema that it may have undone. Call this after a `ROLLBACK TO`.
     pub(super) fn undo_schema_change(&mut self) {
-        if self.schema_change != SchemaChange::None {
+        if self.schema_change != SchemaChange::None && !sabotage::keeps_schema_after_rollback() {
             self.schema_change = SchemaChange::Outdated;
             self.cached.clear();
             // SQLite does not undo by itself what was changed through a writable schema. The schema version has gone back, though.
