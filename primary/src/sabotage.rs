@@ -67,6 +67,12 @@ pub(crate) fn reads_template_first() -> bool {
     false
 }
 
+/// An operation that is answered from the catalogue is not checked against a replaced cell.
+pub(crate) fn answers_in_replaced_cell() -> bool {
+    fail_point!("sabotage::replaced_cell", |_| true);
+    false
+}
+
 /// Pauses a creation after it has read its template, until the test turns the fail point off.
 pub(crate) async fn wait_after_template() {
     fn is_held() -> bool {

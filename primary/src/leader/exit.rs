@@ -14,6 +14,7 @@ use tidemark_protocol::{Call, Failure, FailureKind, LocalId, Position};
 use super::holders::depends_on_content;
 use super::{Leader, LeaderError};
 use crate::pipeline::WriteResult;
+use crate::sabotage;
 
 /// A result that no client may see yet.
 #[must_use]
@@ -22,6 +23,8 @@ pub(crate) struct Pending<T> {
     confirmation: Confirmation,
     /// The database whose writer gave the result, and the state if the answer's bookmark names it.
     shown: Option<(LocalId, Option<Position>)>,
+    /// Only a fault that a test injects depends on this.
+    is_of_operation: bool,
 }
 
 /// How the term must still be confirmed.
@@ -57,7 +60,14 @@ impl<T> Pending<T> {
             result: result.map_err(LeaderError::Failed),
             confirmation,
             shown: None,
+            is_of_operation: false,
         }
+    }
+
+    /// Marks that the result is that of an operation.
+    pub(crate) fn for_operation(mut self) -> Self {
+        self.is_of_operation = true;
+        self
     }
 
     /// Marks that the result shows a state of this database. Without a position, that may be any committed state.
@@ -71,6 +81,7 @@ impl<T> Pending<T> {
             result: self.result.map(convert),
             confirmation: self.confirmation,
             shown: self.shown,
+            is_of_operation: self.is_of_operation,
         }
     }
 }
@@ -94,6 +105,7 @@ impl<T> From<LeaderError> for Pending<T> {
             result: Err(error),
             confirmation: Confirmation::ByLease,
             shown: None,
+            is_of_operation: false,
         }
     }
 }
@@ -110,6 +122,12 @@ impl Leader<'_> {
             Err(LeaderError::Failed(failure)) if depends_on_state(&failure) => Err(failure),
             Err(error) => return Err(error),
         };
+        if let Some((database, Some(position))) = pending.shown {
+            debug_assert!(
+                self.is_committed(database, position) || sabotage::answers_before_commit(),
+                "an answer shows {position} of database {database}, which is not committed"
+            );
+        }
         let mut waited = None;
         if let Some((database, position)) = pending.shown
             && result.as_ref().err().is_none_or(depends_on_content)
@@ -127,8 +145,20 @@ impl Leader<'_> {
         if !leads {
             return Err(LeaderError::NotLeading);
         }
+        if pending.is_of_operation
+            && pending.shown.is_none()
+            && sabotage::answers_in_replaced_cell()
+        {
+            return Ok((result?, waited));
+        }
         let answer = self.tracker.check.ok_unless_replaced(result).await?;
         Ok((answer, waited))
+    }
+
+    /// Returns false only if this node's copy proves it. That copy may have been removed or damaged since the result was made.
+    fn is_committed(&self, database: LocalId, position: Position) -> bool {
+        let newest = self.databases.newest_committed(database);
+        newest.is_none_or(|newest| newest.reached(&position)) || self.databases.is_empty(database)
     }
 
     async fn has_lease(&self, deadline: Deadline) -> bool {

@@ -41,7 +41,7 @@ impl Admin for Primary {
             true => within(deadline, self.require_leader()).await??,
             false => self.confirmed_leader(deadline).await?,
         };
-        let pending = work(leader).await;
+        let pending = work(leader).await.for_operation();
         let (result, _) = leader.release(pending, &call).await?;
         Ok(result)
     }
