@@ -6,6 +6,8 @@ use std::io::BufRead;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use tidemark_host::BootInstant;
+
 fn main() -> ExitCode {
     if std::env::var("POINTS_FROM").as_deref() == Ok("stdin") {
         if let Ok(commands) = std::env::var("POINT_AT_START") {
@@ -37,6 +39,8 @@ fn set_point(command: &str) {
             })
             .expect("a point takes any callback");
         }
+        // The clock is read too often for a real fail point. This one must be set at the start, and cannot be turned off.
+        ["set", "sabotage::suspension", "return"] => BootInstant::ignore_suspensions(),
         ["set", name, actions] => fail::cfg(name, actions).expect("valid actions"),
         _ => panic!("{command:?} is not a command for a fail point"),
     }
