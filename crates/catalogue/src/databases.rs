@@ -75,6 +75,11 @@ pub fn require_owned(database: LocalId) -> Statement {
 /// Returns the statements that add a database, with its size limit and attributes.
 pub fn insert(entry: &CatalogueEntry) -> Vec<Statement> {
     let id = entry.id;
+    assert!(
+        !entry.has_moved(),
+        "the row of database {id} would lack its UUID, {}",
+        entry.uuid
+    );
     let sql = "INSERT INTO databases(uuid, name, created_at, primary_location_hint, \
                jurisdiction, replicated) VALUES (?, ?, ?, ?, ?, ?)";
     let hint = entry.primary_location_hint.as_ref();
@@ -147,6 +152,11 @@ pub fn delete_if_given(database: LocalId) -> Statement {
 /// Returns the statements that delete a database which never got its name, and its size limit.
 pub fn delete_unfinished(entry: &CatalogueEntry) -> Vec<Statement> {
     let database = entry.id;
+    assert!(
+        entry.is_unfinished(),
+        "database {database} would be deleted as unfinished, although it has the name '{}'",
+        entry.name
+    );
     // The name must match too, because the write that names the database may still be in flight.
     let sql = "DELETE FROM databases WHERE uuid = ? AND name = ?";
     let delete = statement(sql, [text(database), text(&entry.name)]);

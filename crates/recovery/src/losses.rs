@@ -87,6 +87,11 @@ impl SearchResult<'_> {
         self.proved.to_string()
     }
 
+    /// Whether the recovered state has reached the position that the search looked for.
+    pub(crate) fn is_as_new_as_wanted(&self) -> bool {
+        age(self.proved.position) >= self.wanted
+    }
+
     /// Returns a hint with the earliest available time, if the requested time is before the sources' first write.
     pub(crate) fn earliest_time_hint(&self) -> Option<String> {
         let Goal::Time(time_ms) = self.goal else {

@@ -286,6 +286,11 @@ fn find_all(
         if database == LocalId::CATALOGUE && remains.has_cells && catalogue.cells().is_none() {
             losses.push(PREDATES_CELLS_WARNING.to_owned());
         }
+        assert!(
+            found.is_as_new_as_wanted() || !losses.is_empty(),
+            "{name} would be recovered at position {}, and its later writes not reported as missing",
+            found.proved.position
+        );
         losses.retain(|_| is_needed);
         for loss in &losses {
             writeln!(out, "{name}: MISSING: {loss}")?;

@@ -394,6 +394,13 @@ impl Draft {
 
     /// Returns the size of the state.
     fn finish(self) -> io::Result<u64> {
+        // The checksum that was compared must be that of exactly the pages which the file keeps.
+        let of_pages = self.hashes.iter().fold(0, |sum, hash| sum ^ hash);
+        assert_eq!(
+            self.checksum,
+            StateChecksum(of_pages),
+            "the checksum of a rebuilt state is not that of its pages"
+        );
         self.written?;
         let bytes = (self.hashes.len() * PAGE_SIZE) as u64;
         self.file.map_or(Ok(()), |file| file.set_len(bytes))?;

@@ -111,6 +111,11 @@ fn write_each(
             "database {name}: {lacking}. With --accept-loss it is restored to position {}",
             found.proved.position
         );
+        assert!(
+            found.is_as_new_as_wanted() || options.accept_loss,
+            "database {name} would be written at position {}, without later writes that are known",
+            found.proved.position
+        );
         draft
             .rename_durably(&path)
             .with_context(|| format!("write '{}'", path.display()))?;

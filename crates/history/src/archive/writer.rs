@@ -202,6 +202,10 @@ impl Writer {
     /// Advances the time up to which the histories are complete, unless one has a gap or awaits its image. All buffers must be
     /// written, and `applied_ms` must be from before this job was queued.
     pub(super) fn confirm_complete(&mut self, applied_ms: Option<u64>) {
+        assert!(
+            self.tails.values().all(|tail| tail.waiting.is_empty()),
+            "the history would be dated while transactions wait to be written"
+        );
         // Look at the images first: one that fails records its gap before it leaves the list.
         let has_all_images = self.shared.images_in_progress.lock().is_empty();
         let is_paused = self.shared.paused.load(Ordering::Acquire);
@@ -412,6 +416,15 @@ fn append(
         };
         synced.map_err(|error| failed("sync", path, error))?;
         tail.end = tail.end.clone().rotate()?;
+    }
+    let mut last = tail.end.last();
+    for header in tail.waiting.iter().map(Transaction::header) {
+        assert_eq!(
+            header.base, last,
+            "a transaction does not continue the history of database {}",
+            header.database
+        );
+        last = header.next;
     }
     let before = tail.end.bytes();
     tail.end.append(&tail.waiting)?;

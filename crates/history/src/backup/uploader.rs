@@ -103,6 +103,8 @@ pub(super) struct Uploader {
     databases: Arc<dyn Databases>,
     archive: Arc<Archive>,
     store: BackupStore,
+    /// What the voter has recorded about its key, if anything.
+    key_record: Option<KeyRecord>,
     /// The uploaded lengths of the files that are new or may still grow.
     uploaded: HashMap<LocalId, HashMap<String, u64>>,
     /// The databases that the first full upload pass has not reached yet. `None` before that pass begins.
@@ -183,6 +185,9 @@ impl Uploader {
     ) -> Result<Self, TaskError> {
         let name = archive.backup_name().await?;
         tracing::info!(%store, folder = name, "this voter's backup");
+        let path = KeyRecord::path(&archive);
+        let read = archive.on_thread(move || KeyRecord::read(&path).map_err(io("read", &path)));
+        let key_record = read.await??;
         let began_ms = archive.now_ms();
         let [a, b, c, d, ..] = archive.random_bytes();
         let unique = u32::from_be_bytes([a, b, c, d]);
@@ -192,6 +197,7 @@ impl Uploader {
         Ok(Self {
             databases,
             store: store.within(&name),
+            key_record,
             uploaded: HashMap::new(),
             unvisited: None,
             waiting: SyncedFiles::new(),
@@ -244,12 +250,8 @@ impl Uploader {
     }
 
     /// Records the key before the first upload. Without a key, fails unless the backup is known to have had none.
-    pub(super) async fn record_key(&self) -> Result<(), TaskError> {
-        let path = KeyRecord::path(&self.archive);
-        let read = path.clone();
-        let read = self.archive.on_thread(move || KeyRecord::read(&read));
-        let last = read.await?.map_err(io("read", &path))?;
-        let mut next = KeyRecord::next(last, &self.store, &self.archive);
+    pub(super) async fn record_key(&mut self) -> Result<(), TaskError> {
+        let mut next = KeyRecord::next(self.key_record.clone(), &self.store, &self.archive);
         if matches!(next, Ok(Some(KeyRecord::Unknown))) {
             next = match self.stored().await?.is_unencrypted() {
                 true => Ok(Some(KeyRecord::Never)),
@@ -263,6 +265,8 @@ impl Uploader {
         let Some(record) = next? else {
             return Ok(());
         };
+        self.key_record = Some(record.clone());
+        let path = KeyRecord::path(&self.archive);
         let save = move || record.save(&path).map_err(io("write", &path));
         Ok(self.archive.on_thread(save).await??)
     }
@@ -492,7 +496,7 @@ impl Uploader {
             let files = self.uploaded.entry(database).or_default();
             files.insert(name, length.max(from));
         }
-        let is_complete = self.unvisited.as_ref().is_some_and(HashSet::is_empty);
+        let is_complete = self.has_visited_all();
         let mut own = batches.remove("").unwrap_or_else(Batch::new);
         for (name_prefix, batch) in batches {
             self.send(&name_prefix, batch).await?;
@@ -513,6 +517,11 @@ impl Uploader {
         let has_all = is_complete && self.left_out.is_empty();
         let is_newer = has_all && ends.complete_ms > self.complete_ms;
         if has_all {
+            assert!(
+                self.waiting.is_empty(),
+                "the backup's date would advance while {} files wait for their upload",
+                self.waiting.len()
+            );
             self.complete_ms = ends.complete_ms;
         }
         let is_old = |dated: Instant| dated.elapsed() >= DATE_EVERY;
@@ -532,6 +541,11 @@ impl Uploader {
             }
         }
         Ok(())
+    }
+
+    /// Whether the first pass has reached every database.
+    fn has_visited_all(&self) -> bool {
+        self.unvisited.as_ref().is_some_and(HashSet::is_empty)
     }
 
     /// Returns the prefix of a database's objects, or `None` if the database is not uploaded.
@@ -599,6 +613,11 @@ impl Uploader {
         if !even_empty && ends.positions.is_empty() {
             return Ok(());
         }
+        assert!(
+            self.complete_ms == 0 || self.has_visited_all(),
+            "the backup would be dated {} before the first pass has reached every database",
+            self.complete_ms
+        );
         (ends.complete_ms, ends.is_confirmed) = (self.complete_ms, true);
         let name = ends::name(&self.run, self.rounds, &ends);
         self.rounds += 1;
@@ -644,6 +663,11 @@ impl Uploader {
 
     /// Creates an object, and retries store errors without a limit.
     async fn create(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
+        assert!(
+            self.store.keys.is_some() || matches!(self.key_record, None | Some(KeyRecord::Never)),
+            "'{name}' would be uploaded as plain text, although the voter's record of its key is {:?}",
+            self.key_record
+        );
         let mut retry = Retry::new(&self.archive);
         while let Err(error) = self.store.create(name, content.clone()).await {
             retry.wait(error).await?;

@@ -185,7 +185,7 @@ async fn upgraded_voter_that_may_not_upload_to_its_emptied_store_has_no_date() {
     KeyRecord::Unknown
         .save(&KeyRecord::path(&voter.archive))
         .unwrap();
-    let upgraded = uploader(&voter, &sound(&Arc::default(), None)).await;
+    let mut upgraded = uploader(&voter, &sound(&Arc::default(), None)).await;
     upgraded.record_key().await.unwrap_err();
     assert_eq!(voter.archive.uploaded_until(), 1);
 }

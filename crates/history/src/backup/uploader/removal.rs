@@ -71,6 +71,10 @@ impl Uploader {
         &mut self,
         names: Vec<String>,
     ) -> Result<RemovalResult, TaskError> {
+        assert!(
+            self.has_visited_all(),
+            "objects would be removed before a pass has uploaded their content again"
+        );
         let store = self.store.clone();
         let mut removal = pin!(remove(&store, names));
         loop {
