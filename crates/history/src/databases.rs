@@ -48,6 +48,12 @@ pub trait Databases: Send + Sync + 'static {
     /// Returns `None` if a majority does not confirm one within a few seconds.
     async fn read_index(&self) -> Option<u64>;
 
+    /// Returns `None`, unless a test has sabotaged the read index. A follower then returns the age of the leader's last message in
+    /// milliseconds, and the index that was committed according to that message.
+    fn sabotaged_read_index(&self) -> Option<(u64, u64)> {
+        None
+    }
+
     /// Returns the index of the last entry that this voter has applied.
     fn applied_index(&self) -> Option<u64>;
 

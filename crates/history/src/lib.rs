@@ -8,6 +8,7 @@
 mod archive;
 pub mod backup;
 mod databases;
+mod sabotage;
 #[cfg(test)]
 mod test_voter;
 

@@ -205,6 +205,10 @@ impl Databases for PastStates {
         read_index::confirmed(self).await
     }
 
+    fn sabotaged_read_index(&self) -> Option<(u64, u64)> {
+        read_index::sabotaged(self)
+    }
+
     fn applied_index(&self) -> Option<u64> {
         Some(self.consensus.metrics().applied?.0)
     }

@@ -45,6 +45,22 @@ pub(super) async fn confirmed(voter: &PastStates) -> Option<u64> {
     Some(index)
 }
 
+/// A deliberate bug that a test can turn on: a follower trusts the leader's last message, and dates it by its arrival. Returns the
+/// message's age in milliseconds and its index.
+pub(super) fn sabotaged(voter: &PastStates) -> Option<(u64, u64)> {
+    fn is_on() -> bool {
+        fail::fail_point!("sabotage::backup_read_index", |_| true);
+        false
+    }
+
+    if !is_on() || voter.consensus.leadership().borrow().leading {
+        return None;
+    }
+    let age = voter.tracker.contact.time_since_contact();
+    let committed = voter.consensus.metrics().cell_committed?;
+    Some((age.as_millis().try_into().ok()?, committed.0))
+}
+
 async fn ask_voters(voter: &PastStates) -> Option<u64> {
     let mut others = voter.consensus.members().members;
     others.retain(|it| it.voter && it.node != voter.config.node);

@@ -47,7 +47,10 @@ impl Archive {
                 return;
             };
             let asked_ms = self.now_ms();
-            let newest = voter.read_index().await.map(|index| (asked_ms, index));
+            let newest = match voter.sabotaged_read_index() {
+                Some((age_ms, index)) => Some((asked_ms.saturating_sub(age_ms), index)),
+                None => voter.read_index().await.map(|index| (asked_ms, index)),
+            };
             let applied = voter.applied_index();
             self.applied_time.lock().advance(newest, applied);
         })

@@ -37,8 +37,8 @@ use super::object_names::{
     parse_part_name, part_name, split_jurisdiction, upload_order,
 };
 use super::{BackupError, BackupStore, ends, io};
-use crate::Databases;
 use crate::archive::{Archive, ErasedSet, HistoryError, SyncedFiles};
+use crate::{Databases, sabotage};
 
 /// The time between two uploads of new bytes.
 const UPLOAD_EVERY: Duration = Duration::from_secs(10);
@@ -460,6 +460,10 @@ impl Uploader {
         self.has_seen_stop = self.archive.upload_status().stopping.is_cancelled();
         let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
         let (written, mut ends) = self.archive.take_synced_files(all).await?;
+        let is_sabotaged = sabotage::dates_backup_with_present();
+        if is_sabotaged {
+            ends.complete_ms = self.archive.now_ms();
+        }
         self.waiting.extend(written);
         for ((database, name), length) in std::mem::take(&mut self.waiting) {
             let known = self.uploaded.get(&database);
@@ -514,11 +518,11 @@ impl Uploader {
             self.coverage = coverage;
         }
         self.send("", own).await?;
-        let has_all = is_complete && self.left_out.is_empty();
+        let has_all = (is_complete && self.left_out.is_empty()) || is_sabotaged;
         let is_newer = has_all && ends.complete_ms > self.complete_ms;
         if has_all {
             assert!(
-                self.waiting.is_empty(),
+                self.waiting.is_empty() || is_sabotaged,
                 "the backup's date would advance while {} files wait for their upload",
                 self.waiting.len()
             );
@@ -614,7 +618,9 @@ impl Uploader {
             return Ok(());
         }
         assert!(
-            self.complete_ms == 0 || self.has_visited_all(),
+            self.complete_ms == 0
+                || self.has_visited_all()
+                || sabotage::dates_backup_with_present(),
             "the backup would be dated {} before the first pass has reached every database",
             self.complete_ms
         );
