@@ -225,7 +225,7 @@ impl Setup<'_> {
                     tls_ca,
                 )
             });
-        let backup = backup.transpose()?;
+        let backup = config.backup_store.clone().or(backup.transpose()?);
         let mut primary = PrimaryConfig {
             voters: voters.collect(),
             join,

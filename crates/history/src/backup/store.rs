@@ -56,6 +56,15 @@ pub struct BackupStore {
     pub(super) uploads: Arc<UploadQuirks>,
     /// Listings leave out the batches whose names sort before this one.
     pub(super) first_batch: String,
+    /// Whether the store is a simulation's. It then encrypts and decrypts in the caller's task, because a real thread would not replay.
+    pub(super) is_simulated: bool,
+}
+
+/// Two handles are equal if they reach the same objects through the same client.
+impl PartialEq for BackupStore {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.client, &other.client) && self.prefix == other.prefix
+    }
 }
 
 /// The store's requirements for uploads, as detected from its responses.
@@ -191,6 +200,7 @@ impl BackupStore {
             mistake: None,
             uploads: Arc::default(),
             first_batch: String::new(),
+            is_simulated: false,
             client,
             root: prefix.clone(),
             name: prefix.filename().unwrap_or_default().to_owned(),
@@ -198,6 +208,19 @@ impl BackupStore {
             keys: None,
             jurisdictions: BTreeMap::new(),
         }
+    }
+
+    /// Wraps a prefix of a simulation's object store. `keys` is the text of a key file, and the error says what is wrong with it.
+    pub fn simulated(
+        client: Arc<dyn ObjectStore>,
+        prefix: Path,
+        keys: Option<&str>,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            keys: keys.map(EncryptionKeys::parse).transpose()?,
+            is_simulated: true,
+            ..Self::of(client, prefix)
+        })
     }
 
     /// Returns a handle for the subfolder `name`, in this store and in the jurisdictions' stores.
@@ -217,6 +240,7 @@ impl BackupStore {
             mistake: self.mistake.clone(),
             uploads: Arc::clone(&self.uploads),
             first_batch: self.first_batch.clone(),
+            is_simulated: self.is_simulated,
         }
     }
 
@@ -416,8 +440,9 @@ impl BackupStore {
                 let name = format!("{name}.{}", keys.name());
                 let (keys, full, plain) =
                     (keys.clone(), self.associated_data(&name), content.clone());
-                let encrypted =
-                    blocking("encrypt", &name, move || keys.encrypt(&full, &plain)).await?;
+                let encrypted = self
+                    .run_cipher("encrypt", &name, move || keys.encrypt(&full, &plain))
+                    .await?;
                 (name, encrypted)
             }
             None => (name.to_owned(), content.clone()),
@@ -472,11 +497,24 @@ impl BackupStore {
             return Err(self.missing_key_error(&[key]));
         };
         let (key, full) = (key.to_owned(), self.associated_data(name));
-        let opened = blocking("decrypt", name, move || keys.decrypt(&key, &full, content));
+        let opened = self.run_cipher("decrypt", name, move || keys.decrypt(&key, &full, content));
         opened.await?.map_err(|reason| BackupError::Damaged {
             name: name.to_owned(),
             reason,
         })
+    }
+
+    /// Runs the encryption or decryption of an object, on a blocking thread unless the store is simulated.
+    async fn run_cipher<T: Send + 'static>(
+        &self,
+        doing: &'static str,
+        name: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BackupError> {
+        match self.is_simulated {
+            true => Ok(work()),
+            false => blocking(doing, name, work).await,
+        }
     }
 
     /// Returns the object's name prefixed with the backup's name, for use as associated data in encryption.

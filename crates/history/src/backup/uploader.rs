@@ -92,7 +92,7 @@ pub(crate) async fn run(databases: Arc<dyn Databases>, archive: Arc<Archive>, st
             }
             TaskError::Store(_) | TaskError::History(_) | TaskError::Emptied(_) => {
                 tracing::warn!(error = why, "the backup begins anew");
-                back_off(BACKOFF_MAX, &status.stopping).await;
+                back_off(paced(BACKOFF_MAX), &status.stopping).await;
             }
         }
     }
@@ -290,15 +290,17 @@ impl Uploader {
     /// Waits for the time between two rounds. The voter's stop ends one such wait early.
     async fn wait_for_round(&self) {
         if self.has_seen_stop {
-            return sleep(UPLOAD_EVERY).await;
+            return sleep(paced(UPLOAD_EVERY)).await;
         }
         let stopping = &self.archive.upload_status().stopping;
-        stopping.run_until_cancelled(sleep(UPLOAD_EVERY)).await;
+        stopping
+            .run_until_cancelled(sleep(paced(UPLOAD_EVERY)))
+            .await;
     }
 
     fn is_round_due(&self) -> bool {
         let is_stopping = self.archive.upload_status().stopping.is_cancelled();
-        self.last_round.elapsed() >= UPLOAD_EVERY || (is_stopping && !self.has_seen_stop)
+        self.last_round.elapsed() >= paced(UPLOAD_EVERY) || (is_stopping && !self.has_seen_stop)
     }
 
     /// Returns the time between the last pass and the next. `is_erased` means that the backup has no erasure pending.
@@ -528,7 +530,7 @@ impl Uploader {
             );
             self.complete_ms = ends.complete_ms;
         }
-        let is_old = |dated: Instant| dated.elapsed() >= DATE_EVERY;
+        let is_old = |dated: Instant| dated.elapsed() >= paced(DATE_EVERY);
         let is_due = self.has_seen_stop || self.last_dated.is_none_or(is_old);
         let goes_everywhere = all || (is_newer && is_due);
         self.send_ends(ends, goes_everywhere).await?;
@@ -726,7 +728,7 @@ impl Retry {
     fn new(archive: &Archive) -> Self {
         Self {
             tries: 0,
-            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            backoff: Backoff::new(BACKOFF_MIN, paced(BACKOFF_MAX)),
             was_refused: false,
             stopped: archive.upload_status().stopped.clone(),
             stopping: archive.upload_status().stopping.clone(),
@@ -765,6 +767,12 @@ impl Retry {
             tracing::info!(tries = self.tries, "the backup's store answers again");
         }
     }
+}
+
+/// Returns `interval`, or a tenth of it in a test that is too short to see many uploads otherwise.
+fn paced(interval: Duration) -> Duration {
+    fail::fail_point!("assume::frequent_uploads", |_| interval / 10);
+    interval
 }
 
 /// Sleeps before another attempt, but only briefly once the voter is stopping: the store may be back.

@@ -64,13 +64,15 @@ macro_rules! settings {
             pub nodes_in_process: usize,
             /// Replaces the defaults of a voter's log. No setting changes it.
             pub log_bounds: Option<LogBounds>,
+            /// Replaces the backup's store, its key and the stores of jurisdictions. No setting changes it.
+            pub backup_store: Option<BackupStore>,
             /// Replaces the defaults of change streams and watched queries. No setting changes it.
             pub watch_bounds: Option<(ChangesConfig, QueriesConfig)>,
         }
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $($field: $default,)* converter: None, test_users: None, nodes_in_process: 1, log_bounds: None, watch_bounds: None }
+                Self { $($field: $default,)* converter: None, test_users: None, nodes_in_process: 1, log_bounds: None, backup_store: None, watch_bounds: None }
             }
         }
 
