@@ -26,6 +26,8 @@
 //!
 //! Two more tests compare a node with the current SQLite: on the scripts in `differential/answers/`, and on generated SQL.
 //!
+//! `.ci/with-assertions` builds a program whose libSQL has SQLite's own assertions. A test fails if one of them fails on a node.
+//!
 //! This suite is a separate program because the engine configures SQLite for the whole process. The engine never runs in this
 //! one, so the oracle is a plain libSQL.
 
@@ -53,31 +55,33 @@ fn every_path_answers_as_a_plain_libsql_connection() {
         duration: duration().map(|whole| whole / 2),
         only: env::var("TIDEMARK_ONLY").ok(),
     };
-    check(&settings, runtime.handle());
+    check(&cells, &settings, runtime.handle());
 
     runtime.block_on(cells.add_cell("WEUR", 1, &[]));
     settings.moves = true;
     // A single program keeps its seed, so that a failure can be replayed.
     settings.seed = settings.seed.wrapping_add(settings.only.is_none().into());
-    check(&settings, runtime.handle());
+    check(&cells, &settings, runtime.handle());
 }
 
 #[tokio::test]
 async fn patched_faults_are_gone_and_listed_faults_remain() {
-    let Some((_cells, comparison)) = node_and_sqlite().await else {
+    let Some((cells, comparison)) = node_and_sqlite().await else {
         return;
     };
     let failures = comparison.check_answers().await.expect("read the scripts");
+    check_assertions(&cells);
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]
 async fn generated_sql_gets_the_rows_of_the_current_sqlite() {
-    let Some((_cells, comparison)) = node_and_sqlite().await else {
+    let Some((cells, comparison)) = node_and_sqlite().await else {
         return;
     };
     let seed = Seed::of("generated_sql").number();
     let failures = comparison.check_generated(seed, duration()).await;
+    check_assertions(&cells);
     assert!(failures.is_empty(), "see above:\n{}", failures.join("\n"));
 }
 
@@ -94,8 +98,9 @@ fn duration() -> Option<Duration> {
     })
 }
 
-fn check(settings: &Settings, runtime: &tokio::runtime::Handle) {
+fn check(cells: &Cells, settings: &Settings, runtime: &tokio::runtime::Handle) {
     let failures = tidemark_differential::run(settings, runtime).expect("run the test");
+    check_assertions(cells);
     let first_lines: Vec<_> = failures
         .iter()
         .flat_map(|text| text.lines().next())
@@ -105,4 +110,17 @@ fn check(settings: &Settings, runtime: &tokio::runtime::Handle) {
         "see above:\n{}",
         first_lines.join("\n")
     );
+}
+
+/// Panics if an assertion of libSQL has ended a node. The other failures then only follow from that.
+fn check_assertions(cells: &Cells) {
+    for node in cells.nodes() {
+        if let Some(line) = node
+            .log()
+            .lines()
+            .find(|line| line.contains(": Assertion "))
+        {
+            panic!("an assertion of libSQL has ended {}: {line}", node.name());
+        }
+    }
 }

@@ -31,6 +31,7 @@ use tokio::runtime::Handle;
 
 pub use self::current::Comparison;
 use self::plan::{Extent, Job};
+use self::program::Statement;
 use self::table::Table;
 use self::trial::Bench;
 
@@ -64,7 +65,7 @@ pub struct Settings {
 pub fn run(settings: &Settings, runtime: &Handle) -> anyhow::Result<Vec<String>> {
     // This fails only if the process has a provider already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let bench = Bench::new(settings, Table::read()?)?;
+    let bench = runtime.block_on(Bench::new(settings, Table::read()?))?;
     let started = Instant::now();
     let extent = match (&settings.only, settings.duration) {
         (Some(_), _) => Extent::Everything,
@@ -124,7 +125,17 @@ fn run_round(bench: &Bench, jobs: &[Job], end: Option<Instant>, runtime: &Handle
 
 /// Returns a report if the job shows differences.
 async fn run_job(bench: &Bench, job: &Job, shrunk: &AtomicUsize) -> anyhow::Result<Option<String>> {
-    let program = job.route.path.adapt(job.program()?, &bench.table)?;
+    let mut program = job.program()?;
+    if bench.has_assertions {
+        let steps = &mut program.steps;
+        steps.retain_mut(|step| {
+            !step
+                .statements_mut()
+                .iter()
+                .any(Statement::shows_assertions)
+        });
+    }
+    let program = job.route.path.adapt(program, &bench.table)?;
     let differences = bench.trial(job.route, &program).await?;
     let Some(first) = differences.first() else {
         return Ok(None);

@@ -75,6 +75,12 @@ impl Statement {
         self.is_several() || self.begins_with(&["CREATE", "ALTER", "DROP", "REINDEX", "VACUUM"])
     }
 
+    /// Whether a libSQL with assertions may answer it differently: it has one more option, more PRAGMAs, and other bytecode.
+    pub(crate) fn shows_assertions(&self) -> bool {
+        let lists = ["compile_options", "compileoption_get", "pragma_list"];
+        self.begins_with(&["EXPLAIN"]) || lists.iter().any(|name| self.sql.contains(name))
+    }
+
     /// Whether SQLite counts the rows that it changes.
     pub(crate) fn changes_rows(&self) -> bool {
         self.begins_with(&["INSERT", "REPLACE", "UPDATE", "DELETE"])

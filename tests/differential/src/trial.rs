@@ -33,6 +33,8 @@ const OTHER_CONTENT: [&str; 3] = [
 /// What all trials of a run share.
 pub(crate) struct Bench {
     pub(crate) table: Table,
+    /// Whether the nodes' libSQL has SQLite's assertions. The oracle never has them.
+    pub(crate) has_assertions: bool,
     http: reqwest::Client,
     program: PathBuf,
     leader: String,
@@ -53,9 +55,10 @@ pub(crate) struct Difference {
 }
 
 impl Bench {
-    pub(crate) fn new(settings: &Settings, table: Table) -> anyhow::Result<Self> {
-        Ok(Self {
+    pub(crate) async fn new(settings: &Settings, table: Table) -> anyhow::Result<Self> {
+        let mut bench = Self {
             table,
+            has_assertions: false,
             http: reqwest::Client::builder().timeout(STEP_WAIT).build()?,
             program: settings.program.clone(),
             leader: settings.leader.clone(),
@@ -65,7 +68,10 @@ impl Bench {
             statements: AtomicUsize::new(0),
             rows: AtomicUsize::new(0),
             errors: AtomicUsize::new(0),
-        })
+        };
+        let database = bench.database(Site::Leader, "options");
+        bench.has_assertions = database.exist_during(has_assertions(&database)).await?;
+        Ok(bench)
     }
 
     /// Says how much was compared so far.
@@ -83,17 +89,21 @@ impl Bench {
         program: &Program,
     ) -> anyhow::Result<Vec<Difference>> {
         let number = self.trials.fetch_add(1, Ordering::Relaxed);
-        let database = Database {
+        let database = self.database(route.site, &number.to_string());
+        let run = self.run(route.path, &database, program);
+        database.exist_during(run).await
+    }
+
+    fn database(&self, site: Site, suffix: &str) -> Database {
+        Database {
             http: self.http.clone(),
             program: self.program.clone(),
-            node: match route.site {
+            node: match site {
                 Site::Leader => self.leader.clone(),
                 Site::Replica => self.replica.clone(),
             },
-            name: format!("trial-{}-{number}", std::process::id()),
-        };
-        let run = self.run(route.path, &database, program);
-        database.exist_during(run).await
+            name: format!("trial-{}-{suffix}", std::process::id()),
+        }
     }
 
     async fn run(
@@ -270,6 +280,16 @@ impl Bench {
         let count = statements.len();
         self.statements.fetch_add(count, Ordering::Relaxed);
     }
+}
+
+/// Asks the node whether its libSQL was compiled with `SQLITE_DEBUG`.
+async fn has_assertions(database: &Database) -> anyhow::Result<bool> {
+    let mut client = Client::new(Path::Raw, database);
+    let query = [Statement::new("PRAGMA compile_options")];
+    let outcome = client.run(&query, false).await?;
+    let answers = outcome.map_err(|text| anyhow!("the node does not list its options: {text}"))?;
+    let debug = vec![Value::Text("DEBUG".to_owned())];
+    Ok(answers[0].rows.contains(&debug))
 }
 
 /// Runs `PRAGMA integrity_check` on the node only, because libSQL's VACUUM damages the list of vector indexes.
