@@ -222,10 +222,13 @@ impl Keys {
     )]
     async fn fetch(&self) -> Result<String, String> {
         let bytes = match &self.source {
-            KeySource::File(path) => tokio::fs::read(path)
-                .await
-                .map(|it| tidemark_host::credential_text(&it).into_bytes())
-                .map_err(|error| format!("read '{}': {error}", path.display()))?,
+            KeySource::File(path) => {
+                let owned = path.clone();
+                let file = tidemark_host::spawn_blocking(move || std::fs::read(owned)).await;
+                file.unwrap_or_else(|error| Err(error.into()))
+                    .map(|it| tidemark_host::credential_text(&it).into_bytes())
+                    .map_err(|error| format!("read '{}': {error}", path.display()))?
+            }
             KeySource::Url { url, trust } => get(url, trust)
                 .await
                 .map_err(|reason| format!("get {url}: {reason}"))?,

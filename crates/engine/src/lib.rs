@@ -44,7 +44,7 @@ pub use error::{
     ApplyError, EngineError, ExecuteError, ExportError, OpenError, PlanError, ReadError,
     RebuildError, SqlError,
 };
-pub use ffi::{CAN_MAP_ENCRYPTED_FILES, write_back};
+pub use ffi::{CAN_MAP_ENCRYPTED_FILES, seed_randomness, write_back};
 pub use files::finding::{Finding, Severity};
 pub use files::genesis::position as genesis_position;
 pub use files::hash::{LOCK_PAGE, page_hash};

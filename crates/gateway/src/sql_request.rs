@@ -7,6 +7,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
+use tidemark_host::spawn_blocking;
 use tidemark_protocol::d1::{BadQuery, QueryBounds};
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed};
@@ -21,7 +22,6 @@ use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
 use tidemark_router::trace;
 use tidemark_router::{Attempt, Routable};
-use tokio::task::spawn_blocking;
 
 use crate::access::{Caller, Purpose};
 use crate::gateway::Gateway;

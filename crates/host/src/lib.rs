@@ -5,6 +5,7 @@
 //! | for | use |
 //! |---|---|
 //! | work that blocks | [`Threads`], or a [`Strand`] if its jobs must run in order |
+//! | reading or writing a file from a task | [`spawn_blocking`] |
 //! | long work that no client waits for | [`Background`] |
 //! | a task that runs as long as the node | [`Tasks`] |
 //! | a task that must not wait behind clients | [`ConsensusRuntime`] |
@@ -24,6 +25,7 @@
 mod address;
 mod background;
 mod backoff;
+mod blocking;
 mod boot_instant;
 pub mod budget;
 mod connector;
@@ -50,6 +52,7 @@ mod threads;
 pub use address::{Address, AddressError};
 pub use background::Background;
 pub use backoff::{Backoff, jitter};
+pub use blocking::{run_blocking_work_in_place, spawn_blocking};
 pub use boot_instant::BootInstant;
 pub use connector::{Connecting, Connector, Io, TcpConnector};
 pub use consensus_runtime::{ConsensusRuntime, ConsensusThreads};

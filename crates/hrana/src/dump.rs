@@ -31,7 +31,7 @@ use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_gateway::transfer::spool;
 use tidemark_gateway::transfer::spool::{SpoolFile, SpoolWriter};
-use tidemark_host::{Deadline, DiskFile, DiskPath};
+use tidemark_host::{Deadline, DiskFile, DiskPath, spawn_blocking};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
@@ -41,7 +41,6 @@ use tidemark_protocol::{
 };
 use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -55,7 +55,9 @@ pub async fn follow(
 async fn read<'p>(paths: &[&'p Path]) -> Result<Content, (&'p Path, std::io::Error)> {
     let mut content = Vec::with_capacity(paths.len());
     for path in paths {
-        let file = tokio::fs::read(path).await;
+        let owned = path.to_path_buf();
+        let file = tidemark_host::spawn_blocking(move || std::fs::read(owned)).await;
+        let file = file.unwrap_or_else(|error| Err(error.into()));
         content.push(file.map_err(|error| (*path, error))?);
     }
     Ok(content)

@@ -47,7 +47,7 @@ pub struct Setup<'a> {
     pub address: SocketAddr,
     /// The node's threads, clock, randomness and network.
     pub environment: Environment,
-    /// Whether the node is simulated. It then has no spool or audit trail, which bypass the environment, and counts no usage.
+    /// Whether the node is simulated. It then has no audit trail, which bypasses the environment, and counts no usage.
     pub is_simulated: bool,
 }
 
@@ -363,9 +363,9 @@ impl Setup<'_> {
             regions: config.regions.clone(),
             ..GatewayConfig::new(identity)
         };
+        let spool = Spool::open(config.spool(&self.data(), &environment.budget));
+        gateway.spool = Some(spool.context("empty the folder of files in transit")?);
         if !self.is_simulated {
-            let spool = Spool::open(config.spool(&self.data(), &environment.budget));
-            gateway.spool = Some(spool.context("empty the folder of files in transit")?);
             let audit = AuditTrail::open(&self.data().join(AUDIT));
             gateway.audit = Some(audit.context("open the audit trail")?);
             gateway.usage = Some(self.data().join(USAGE));

@@ -22,14 +22,13 @@ use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::SpoolFile;
-use tidemark_host::{BootInstant, Deadline};
+use tidemark_host::{BootInstant, Deadline, spawn_blocking};
 use tidemark_protocol::convert::{ConversionReport, SourceFile};
 use tidemark_protocol::d1::{invalid_property, malformed};
 use tidemark_protocol::failure_texts::import_in_doubt;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{Bookmark, DatabaseId, Failure, FailureKind, Operation, RequestId, Retry};
 use tidemark_router::forwarder::Effect;
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::conversion::{implied_source, to_sql};

@@ -22,13 +22,12 @@ use tidemark_gateway::http::paths::NamePath;
 use tidemark_gateway::http::{envelope, header};
 use tidemark_gateway::metrics::Route;
 use tidemark_gateway::transfer::spool::{Spool, SpoolFile, SpoolWriter};
-use tidemark_host::BootInstant;
 use tidemark_host::budget::Reservation;
+use tidemark_host::{BootInstant, spawn_blocking};
 use tidemark_protocol::d1::{ErrorItem, malformed};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Health};
 use tidemark_router::DatabaseRoute;
-use tokio::task::spawn_blocking;
 use tokio::time::{timeout, timeout_at};
 
 use crate::api::{D1Gateway, Shared};

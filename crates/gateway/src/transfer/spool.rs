@@ -15,10 +15,9 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use tidemark_host::budget::{Budget, Holder, Reservation};
-use tidemark_host::{DiskFile, DiskPath, Mode};
+use tidemark_host::{DiskFile, DiskPath, Mode, spawn_blocking};
 use tidemark_protocol::Failure;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// The free space is checked each time that a file has grown by this much.
@@ -151,7 +150,7 @@ impl Spool {
     /// Like [`Self::create`], for a caller that must not block.
     pub async fn create_off_thread(self: &Arc<Self>) -> Result<SpoolWriter, SpoolError> {
         let spool = Arc::clone(self);
-        let made = tokio::task::spawn_blocking(move || spool.create()).await;
+        let made = spawn_blocking(move || spool.create()).await;
         made.expect("making a file does not panic")
     }
 
@@ -355,7 +354,7 @@ impl Drop for SpoolFile {
         };
         // Deleting a large file is slow, so do it on a blocking thread.
         match Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn_blocking(remove)),
+            Ok(_) => drop(spawn_blocking(remove)),
             Err(_) => remove(),
         }
     }
