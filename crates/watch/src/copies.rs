@@ -10,7 +10,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Delivered, Execute, Executed, Failure, Freshness, LocalId,
-    OnMiss, Position, ReadContract, Rights, Why,
+    OnMiss, Position, ReadContract, Rights, Seq, Why,
 };
 
 /// A node's copies of databases. Its methods take UUIDs.
@@ -49,6 +49,12 @@ pub struct CopyInfo {
 impl CopyInfo {
     pub fn bookmark(&self, position: Position) -> Bookmark {
         Bookmark::issue_local(&self.key, self.id, position)
+    }
+
+    /// Whether only the leader can tell that the database is empty. Elsewhere a branch or a copy of a template may be listed before
+    /// its content arrives.
+    pub(crate) fn may_lack_content(&self) -> bool {
+        !self.leads && self.position.is_none_or(|at| at.seq == Seq::ZERO)
     }
 
     /// Returns the copy's position, if it meets the read contract without waiting or further checks.

@@ -35,7 +35,7 @@ use tidemark_host::Threads;
 use tidemark_host::budget::{Budget, WaitingPool};
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription};
 use tidemark_protocol::render::ValueForm;
-use tidemark_protocol::{DatabaseId, Failure, LocalId, Seq, Why};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Why};
 
 use self::database::WatchedDatabase;
 use self::metrics::Metrics;
@@ -140,9 +140,7 @@ impl QuerySource for Queries {
 
     fn subscribe(&self, database: DatabaseId, form: ValueForm) -> Option<Box<dyn Subscription>> {
         let copy = self.0.copies.find(database)?;
-        // A database is listed before its content arrives. Until then, leave the subscription to the leader.
-        let has_content = copy.position.is_some_and(|at| at.seq > Seq::ZERO);
-        if !has_content && !copy.leads {
+        if copy.may_lack_content() {
             return None;
         }
         let database = WatchedDatabase::attach(&self.0, database, &copy);

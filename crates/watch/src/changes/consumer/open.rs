@@ -62,6 +62,9 @@ impl Consumer {
                 Some(selection.bookmark(position.map_err(stop)?).into())
             }
         };
+        if named.is_none() && copy.may_lack_content() {
+            return Err(FORWARD);
+        }
         let at = named.map(|cursor| cursor.bookmark.claimed());
         let at = at
             .or(copy.position)

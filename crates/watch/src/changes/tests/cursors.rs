@@ -218,6 +218,19 @@ async fn replica_forwards_what_needs_a_history_and_the_leader_does_not() {
     );
 }
 
+/// A branch is listed at a replica before its content arrives, and was never empty.
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_begins_a_stream_on_a_copy_without_content() {
+    let fixture = Fixture::new();
+    let replica = fixture.replica();
+    for since in ["snapshot", "now"] {
+        assert_eq!(replica.forward(json!({"since": since})).await, None);
+    }
+    fixture.edit(|copy| copy.leads = true);
+    let mut at_leader = replica.open(json!({"since": "snapshot"})).await;
+    assert_eq!(at_leader.event().await.1, 0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn jump_is_replayed_by_a_voter_and_forwarded_by_a_replica() {
     let fixture = Fixture::with_table();
