@@ -243,21 +243,21 @@ pub fn probe<'r>(
     })
 }
 
-/// Whether the results have rows of this shape, or no rows.
+/// Whether the results have rows of this shape, or no rows. What a restore has stored is no list of results at all.
 pub fn has_shape(results: &[u8], rows: RowShape) -> bool {
     match results.strip_prefix(br#"[{"results":"#) {
         Some([b'{', ..]) => rows == RowShape::Arrays,
         Some([b'[', ..]) => rows == RowShape::Objects,
         _ if results.starts_with(br#"[{"cols":"#) => rows == RowShape::Typed,
-        _ => true,
+        _ => results.first().is_none_or(|byte| *byte == b'['),
     }
 }
 
-/// Returns the failure for a request whose id belongs to an earlier request with another shape of rows.
+/// Returns the failure for a request whose id belongs to an earlier request of another kind, or with another shape of rows.
 pub fn reused_request_id() -> Failure {
     let text = format!(
-        "Invalid header: {} => names an earlier request, which took effect and is not done again; it asked for \
-         rows of another shape",
+        "Invalid header: {} => names an earlier request, which took effect and is not done again; it was of \
+         another kind, or asked for rows of another shape",
         headers::REQUEST_ID
     );
     Failure::bad_request(text)

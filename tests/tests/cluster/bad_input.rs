@@ -3,7 +3,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cluster, HttpConnection, Place, wait};
+use tidemark_tests::{Api, Cluster, HttpConnection, Place, TransferTool, wait};
 
 use crate::node_program;
 
@@ -446,5 +446,57 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
         copied.expect("run cp").success(),
         "cannot copy {}",
         from.display()
+    );
+}
+
+#[tokio::test]
+async fn the_request_id_of_a_restore_is_refused_for_sql_and_for_an_import() {
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let (api, tool) = (cluster.primary.api(), TransferTool::at(&cluster.primary));
+    api.create("shop").await;
+    let past = api.query("shop", "CREATE TABLE t (a)").ok().await;
+    api.query("shop", "INSERT INTO t VALUES (1)").ok().await;
+    let id = uuid::Uuid::new_v4().to_string();
+    let post = async |path: String, body: Value| {
+        let headers = [
+            ("content-type", "application/json"),
+            ("tidemark-request-id", &id),
+        ];
+        let sent = api.send(Method::POST, &path, &headers, body.to_string());
+        sent.await.unwrap()
+    };
+    let restore = format!("shop/time_travel/restore?bookmark={}", past.bookmark());
+    assert_eq!(post(Api::path(&restore), json!({})).await.status, 200);
+
+    let insert = "INSERT INTO t VALUES (2);";
+    let execute = json!({ "type": "execute", "stmt": { "sql": insert } });
+    let ingest = tool.upload("shop", insert.as_bytes()).await;
+    for (path, body) in [
+        (Api::path("shop/query"), json!({ "sql": insert })),
+        (Api::path("shop/raw"), json!({ "sql": insert })),
+        ("/d1/shop/query".to_owned(), json!({ "sql": insert })),
+        (
+            "/db/shop/v3/pipeline".to_owned(),
+            json!({ "requests": [execute] }),
+        ),
+        (Api::path("shop/import"), ingest),
+    ] {
+        let mut reply = post(path.clone(), body).await;
+        while reply.json["result"]["status"] == "active" {
+            let poll = json!({ "action": "poll", "current_bookmark": reply.json["result"]["at_bookmark"] });
+            reply = post(path.clone(), poll).await;
+        }
+        assert!(
+            reply.text.contains("names an earlier request"),
+            "{path}: {}",
+            reply.text
+        );
+    }
+    assert!(
+        api.query("shop", "SELECT a FROM t")
+            .ok()
+            .await
+            .rows()
+            .is_empty()
     );
 }

@@ -20,7 +20,7 @@ use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::paths::DatabasePath;
 use tidemark_gateway::metrics::Route;
-use tidemark_gateway::sql_request::ProbeOutcome;
+use tidemark_gateway::sql_request::{ProbeOutcome, reused_request_id};
 use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_host::{BootInstant, Deadline, spawn_blocking};
 use tidemark_protocol::convert::{ConversionReport, SourceFile};
@@ -446,6 +446,9 @@ fn parse_result(answer: &Answer) -> Result<Imported, Failure> {
     }
     let read: Result<[Element; 1], _> = serde_json::from_slice(&answer.results);
     let [Element { num_queries, meta }] = read.map_err(|error| {
+        if answer.repeated {
+            return reused_request_id();
+        }
         let text = format!("the import took effect, but its answer cannot be read: {error}");
         Failure::internal(text)
     })?;
