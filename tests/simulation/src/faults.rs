@@ -5,6 +5,7 @@
 //! all nodes, or all voters of one cell.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,17 +13,18 @@ use std::time::Duration;
 use tidemark_protocol::CellId;
 use turmoil::Sim;
 
-use crate::layout::{Tuning, cell_of};
+use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
+use crate::model::Order;
 use crate::node::Site;
 use crate::world::disk::{Trouble, lock};
 use crate::world::folders::End;
 use crate::world::scheduler::Scheduler;
 
 /// Time between two faults.
-const PAUSE_MS: std::ops::Range<u64> = 300..5_000;
+const PAUSE_MS: Range<u64> = 300..5_000;
 /// How long a fault lasts.
-const LASTS_MS: std::ops::Range<u64> = 200..8_000;
+const LASTS_MS: Range<u64> = 200..8_000;
 /// The latency of a slow link.
 const SLOW_LINK: Duration = Duration::from_millis(700);
 /// A disk that has become slow: a flush may take longer than the lease, which must not depend on it.
@@ -51,8 +53,8 @@ pub enum DiskFault {
 }
 
 /// Kinds of faults, as they are counted.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-enum Kind {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, clap::ValueEnum)]
+pub(crate) enum Kind {
     Crash,
     PowerFailure,
     Cut,
@@ -111,6 +113,12 @@ const LEASE_KINDS: &[Kind] = &[
     Kind::CutWithReplicas,
     Kind::CutWithReplicas,
 ];
+
+/// Returns the kinds that fit a cluster, without those of disks.
+pub(crate) fn kinds_of(layout: Layout, has_leases: bool) -> Vec<Kind> {
+    let of_cells = if layout.cells > 1 { CELL_KINDS } else { &[] };
+    [KINDS, of_cells, if has_leases { LEASE_KINDS } else { &[] }].concat()
+}
 
 /// How a fault is undone.
 #[derive(Debug)]
@@ -241,6 +249,25 @@ impl Faults {
             true => self.step(sim, now_ms),
             false => self.heal(sim),
         }
+        self.take_down_stopped(sim);
+    }
+
+    /// Injects and ends faults as the workload of the model orders. One that it does not end in time ends by itself.
+    pub(crate) fn obey(&mut self, orders: Vec<Order>, sim: &mut Sim<'_>, now_ms: u64) {
+        self.undo_expired(sim, now_ms);
+        for (fault, answer) in orders {
+            let time = now_ms..now_ms + LASTS_MS.end;
+            let has_begun = fault.is_some_and(|(kind, at)| self.inject_at(sim, kind, at, time));
+            if fault.is_none() {
+                self.heal(sim);
+            }
+            // The workload has ended if nobody waits.
+            let _ = answer.send(has_begun);
+        }
+        self.take_down_stopped(sim);
+    }
+
+    fn take_down_stopped(&self, sim: &mut Sim<'_>) {
         for (at, site) in self.sites.iter().enumerate() {
             if *site.power.borrow() == Power::Stopped {
                 self.crash(sim, at, End::Stop);
@@ -258,13 +285,7 @@ impl Faults {
     }
 
     fn inject(&mut self, sim: &mut Sim<'_>, now_ms: u64) {
-        let has_cells = self.sites[0].layout.cells > 1;
-        let kinds = [
-            KINDS,
-            if has_cells { CELL_KINDS } else { &[] },
-            if self.has_leases { LEASE_KINDS } else { &[] },
-        ]
-        .concat();
+        let kinds = kinds_of(self.sites[0].layout, self.has_leases);
         let mut kind = kinds[self.random.usize(..kinds.len())];
         if kind == Kind::Crash {
             kind = match self
@@ -279,6 +300,17 @@ impl Faults {
         }
         let until = now_ms + self.random.u64(LASTS_MS);
         let at = self.victim();
+        let has_begun = self.inject_at(sim, kind, at, now_ms..until);
+        // A wrong clock does most harm at a start or an election.
+        if has_begun && kind != Kind::ClockJump && self.clock_random.u32(..4) == 0 {
+            self.jump_clock(at);
+            *self.counts.entry(Kind::ClockJump).or_default() += 1;
+        }
+    }
+
+    /// Injects a fault at a node, unless it does not fit the faults that still last.
+    fn inject_at(&mut self, sim: &mut Sim<'_>, kind: Kind, at: usize, time: Range<u64>) -> bool {
+        let (now_ms, until) = (time.start, time.end);
         let is_network = matches!(
             kind,
             Kind::Cut
@@ -293,7 +325,7 @@ impl Faults {
                 | Kind::CutWithReplicas
         );
         if is_network && (self.touches_network() || self.sites.len() < 2) {
-            return;
+            return false;
         }
         let mut to = self.random.usize(..self.sites.len().max(2) - 1);
         to += usize::from(to >= at);
@@ -301,7 +333,7 @@ impl Faults {
             Kind::Crash | Kind::PowerLoss | Kind::FullDisk | Kind::BrokenDisk
                 if !self.may_crash(at) =>
             {
-                return;
+                return false;
             }
             Kind::Crash | Kind::PowerLoss => {
                 self.note(&format!("{kind:?} of {}", self.name(at)));
@@ -390,11 +422,7 @@ impl Faults {
             Kind::ClockJump => self.jump_clock(at),
         }
         *self.counts.entry(kind).or_default() += 1;
-        // A wrong clock does most harm at a start or an election.
-        if kind != Kind::ClockJump && self.clock_random.u32(..4) == 0 {
-            self.jump_clock(at);
-            *self.counts.entry(Kind::ClockJump).or_default() += 1;
-        }
+        true
     }
 
     /// Skews a node's wall clock. Usually also corrects the clocks of the other voters of its cell.

@@ -12,18 +12,23 @@
 //! 5. All nodes must agree, and `tidemark-checker` checks the history.
 //! 6. If there are several cells, one is drained, started on old disks, and recovered (`clients::recovery`).
 //!
+//! With [`Options::model`], the workload of `tidemark-model` takes the place of the clients, the faults and the steps 4 to 6.
+//!
 //! The program `tidemark-sim` runs each seed in its own process, because hash maps and the runtime take their randomness from
 //! the process.
 
+mod backups;
 mod clients;
 mod faults;
 mod layout;
 mod machines;
+mod model;
 mod monitor;
 mod node;
 mod run;
 mod world;
 
+pub use backups::restore_in;
 pub use clients::{DuringCut, Victim};
 pub use faults::DiskFault;
 pub use layout::{Layout, Tuning};

@@ -43,7 +43,8 @@ struct State {
     violation: Option<String>,
     /// The leader of each term.
     leaders: BTreeMap<(CellId, Term), NodeId>,
-    has_cells: bool,
+    /// Whether any copy may be dropped and fetched anew.
+    drops_copies: bool,
     /// The highest cell that has joined.
     joined: u32,
     owners: Owners,
@@ -65,11 +66,11 @@ struct State {
 }
 
 impl Monitor {
-    pub(crate) fn new(time: Arc<Time>, has_cells: bool) -> Self {
+    pub(crate) fn new(time: Arc<Time>, drops_copies: bool) -> Self {
         Self {
             time,
             seen: Mutex::new(State {
-                has_cells,
+                drops_copies,
                 ..State::default()
             }),
         }
@@ -265,7 +266,7 @@ impl State {
             let was_dropped =
                 status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
             // A copy that was closed after a disk error also appears empty.
-            let may_be_empty = self.has_cells || was_dropped || self.refused.contains(host);
+            let may_be_empty = self.drops_copies || was_dropped || self.refused.contains(host);
             let is_fetched_anew =
                 |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
             // A copy at no known position serves nothing until the log repairs it, and reports its last checkpoint. Before it was

@@ -9,6 +9,7 @@ use tidemark_encryption::{DataKey, EncryptedDisk};
 use tidemark_host::budget::{Budget, Holder, Sizes};
 use tidemark_host::data_directory::ARCHIVE;
 use tidemark_host::{Connector, Disk, DiskPath, Environment};
+use tidemark_model::NodeSettings;
 use tidemark_net::Listen;
 use tidemark_primary::Primary;
 use tidemark_protocol::node::Role;
@@ -29,6 +30,7 @@ use crate::world::kernel::Kernel;
 use crate::world::links::Links;
 use crate::world::net::{PORT, SimConnector, SimListener};
 use crate::world::scheduler::{Scheduler, SimThreads};
+use crate::world::store::Store;
 use crate::world::time::{SeededRandom, SkewedClock, Time};
 
 /// How often a node's status is polled.
@@ -37,6 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SWEEP_EVERY: Duration = Duration::from_secs(7);
 /// The cluster secret.
 pub(crate) const SECRET: &str = "simulated";
+const BACKUP_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
 /// A simulated host, with the state that survives restarts of its node.
 #[derive(Debug)]
@@ -50,6 +53,10 @@ pub(crate) struct Site {
     pub(crate) folders: Mutex<Folders>,
     /// The key that encrypts the node's files.
     pub(crate) key: Option<DataKey>,
+    /// The store of the backups, if the voters have any.
+    pub(crate) store: Option<Store>,
+    /// The tokens and apps of the model's workload, if that runs.
+    pub(crate) tokens: Option<NodeSettings>,
     pub(crate) power: watch::Sender<Power>,
     pub(crate) connector: SimConnector,
     /// The links between nodes, if they may break halfway in this run.
@@ -92,6 +99,11 @@ impl Site {
             Some(key) => EncryptedDisk::over(&plain, key),
             None => plain,
         }
+    }
+
+    /// Returns the key of the backup. A node that encrypts its files has one.
+    pub(crate) fn backup_key(&self) -> Option<&'static str> {
+        self.key.as_ref().map(|_| BACKUP_KEY)
     }
 
     fn draw(&self) -> fastrand::Rng {
@@ -191,6 +203,13 @@ impl Site {
             }),
             ..Config::default()
         };
+        if let Some(tokens) = &self.tokens {
+            config.token = Some(tokens.token.parse()?);
+            config.token_key_file = Some(tokens.token_key_file.clone());
+            config.apps_file = Some(tokens.apps_file.clone());
+        }
+        let store = self.store.as_ref().filter(|_| self.role == Role::Primary);
+        config.backup_store = store.map(|store| store.for_voter(self.node, self.backup_key()));
         let cell = cell_of(self.node);
         let voters = self
             .layout
@@ -289,8 +308,8 @@ impl Site {
         }
     }
 
-    /// Returns the name of each history's first segment. With several cells only the catalogue counts, because a sweep rightly
-    /// removes the histories of cancelled moves.
+    /// Returns the name of each history's first segment. Where databases move or are erased, only the catalogue counts, because a
+    /// sweep rightly removes their histories.
     fn oldest_segments(&self) -> BTreeMap<LocalId, String> {
         let folders = DiskPath::system(self.disk().join(ARCHIVE)).list();
         let oldest = |folder: DiskPath| {
@@ -301,7 +320,8 @@ impl Site {
                 .into_iter()
                 .map(|it| it.name().to_owned());
             let oldest = names.filter(|it| it.ends_with(".log")).min()?;
-            (self.layout.cells == 1 || id == LocalId::CATALOGUE).then_some((id, oldest))
+            ((self.layout.cells == 1 && self.tokens.is_none()) || id == LocalId::CATALOGUE)
+                .then_some((id, oldest))
         };
         folders.into_iter().flatten().filter_map(oldest).collect()
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tidemark_checker::Recorder;
 use tidemark_encryption::DataKey;
+use tidemark_model::{NodeSettings, Report};
 use tidemark_protocol::node::Role;
 use tidemark_protocol::{Incarnation, NodeId, Region};
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use crate::clients::{DuringCut, Phase, Victim, Workload};
 use crate::faults::{DiskFault, Faults};
 use crate::layout::{Layout, Tuning, cell_of};
 use crate::machines::{Machines, Power};
+use crate::model::{Order, SimulatedCluster};
 use crate::monitor::Monitor;
 use crate::node::Site;
 use crate::world::disk::{Health, lock};
@@ -25,10 +27,13 @@ use crate::world::folders::Folders;
 use crate::world::links::{LinkFault, Links};
 use crate::world::net::SimConnector;
 use crate::world::scheduler::Scheduler;
+use crate::world::store::Store;
 use crate::world::time::{TICK, Time};
 
 /// Time under faults.
 const WORK_MS: std::ops::Range<u64> = 60_000..180_000;
+/// Time under faults with the workload of the model. Many short runs meet more combinations than few long ones.
+const MODEL_WORK: Duration = Duration::from_secs(40);
 /// The time limit for all phases other than fault injection.
 const REST_MAX: Duration = Duration::from_secs(600);
 /// The most TCP segments in flight per connection.
@@ -67,6 +72,28 @@ pub struct Options {
     pub reads: bool,
     /// One scenario with a replica that is cut off, instead of all other faults and clients. It needs `reads`.
     pub cut_holder: Option<DuringCut>,
+    /// Whether the workload of the model runs, instead of all other faults and clients.
+    pub model: bool,
+    /// Whether the voters have backups. Only the workload of the model restores them.
+    pub backups: bool,
+}
+
+impl Options {
+    /// Turns on what the seed chooses for the workload of the model, besides what is on already.
+    fn drawn_for_model(&self, seed: u64) -> Self {
+        let mut random = fastrand::Rng::with_seed(!seed);
+        let mut one_in = |count| random.u32(..count) == 0;
+        Self {
+            cells: one_in(4) || self.cells,
+            keys: one_in(5) || self.keys,
+            half_broken: one_in(4) || self.half_broken,
+            reads: one_in(6) || self.reads,
+            backups: one_in(2) || self.backups,
+            disk_faults: vec![DiskFault::Power],
+            work: self.work.or(Some(MODEL_WORK)),
+            ..self.clone()
+        }
+    }
 }
 
 /// The result of a run.
@@ -88,6 +115,9 @@ pub struct Outcome {
     pub replica_reads: usize,
     /// A summary of the clients' history.
     pub clients: String,
+    /// What the workload of the model has covered, if it ran.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<Report>,
     /// A hash of all events, equal for every run of the seed.
     pub trace: u64,
     /// The first violation, if any.
@@ -101,9 +131,14 @@ static HOOK: OnceLock<()> = OnceLock::new();
 /// Runs the cluster of `seed`. Call it only once per process: global state, such as hash map seeds, is not reset.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     watch_panics();
+    let drawn = options.model.then(|| options.drawn_for_model(seed));
+    let options = drawn.as_ref().unwrap_or(options);
     // Half of the runs sync short WALs together, as a node with many databases does.
     let many = (seed % 4 >= 2).then(|| "assume::many_databases".to_owned());
-    for point in options.broken.iter().chain(&many) {
+    let frequent = options
+        .backups
+        .then(|| "assume::frequent_uploads".to_owned());
+    for point in options.broken.iter().chain(&many).chain(&frequent) {
         let set = fail::cfg(point, "return");
         set.unwrap_or_else(|error| panic!("{point}: {error}"));
     }
@@ -118,15 +153,22 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         // A majority must remain without the victim.
         layout.voters = layout.voters.max(3);
     }
-    let tuning = Tuning::drawn(seed, &mut random);
+    let mut tuning = Tuning::drawn(seed, &mut random);
+    if options.model && random.bool() {
+        // Only a connection that stays open can remember too much.
+        (tuning.idle_wait, tuning.scarce_connection_bytes) = (Duration::from_secs(30), None);
+    }
     let drawn = Duration::from_millis(random.u64(WORK_MS));
     let work = options.work.unwrap_or(drawn);
     let root = root();
     let time = Arc::new(Time::default());
-    let monitor = Arc::new(Monitor::new(Arc::clone(&time), options.cells));
+    let monitor = Arc::new(Monitor::new(
+        Arc::clone(&time),
+        options.cells || options.model,
+    ));
     monitor.note(&format!("{layout:?} {tuning:?}"));
     let scheduler = Arc::new(Scheduler::default());
-    let replaced = options.cells.then(|| seed % layout.cells);
+    let replaced = (options.cells && !options.model).then(|| seed % layout.cells);
     let mut sites = sites(
         (layout, replaced, links.as_ref()),
         tuning,
@@ -193,10 +235,19 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         stop: AtomicBool::new(false),
         summary: Mutex::default(),
     });
+    let (orders, report) = (Arc::default(), Arc::new(OnceLock::new()));
+    let cluster = options.model.then(|| SimulatedCluster {
+        sites: sites.clone(),
+        orders: Arc::clone(&orders),
+        keeps_time: (!options.reads).into(),
+    });
     sim.client(CLIENTS, {
-        let table = Arc::clone(&table);
+        let (table, report) = (Arc::clone(&table), Arc::clone(&report));
         async move {
-            table.run().await;
+            match cluster {
+                Some(cluster) => drop(report.set(table.run_model(&cluster, work).await)),
+                None => table.run().await,
+            }
             Ok(())
         }
     });
@@ -215,6 +266,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         monitor: Arc::clone(&monitor),
         time,
         work_until: None,
+        orders: options.model.then_some(orders),
     };
     runner.faults.set_latencies(&runner.sim);
     runner.drive(work);
@@ -235,6 +287,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
+        report: report.get().cloned(),
         trace: monitor.trace(),
         violation: monitor.violation(),
     };
@@ -252,6 +305,8 @@ struct Runner<'a> {
     time: Arc<Time>,
     /// The time when fault injection ends. Set when the clients start.
     work_until: Option<u64>,
+    /// What the workload of the model wants done, if that runs.
+    orders: Option<Arc<Mutex<Vec<Order>>>>,
 }
 
 impl Runner<'_> {
@@ -259,6 +314,10 @@ impl Runner<'_> {
         loop {
             let now_ms = millis(self.sim.elapsed());
             self.time.set_ms(now_ms);
+            if let Some(orders) = &self.orders {
+                let orders = std::mem::take(&mut *lock(orders));
+                self.faults.obey(orders, &mut self.sim, now_ms);
+            }
             match self.table.phase() {
                 Phase::Beginning => {}
                 Phase::Healed => {
@@ -315,6 +374,10 @@ fn sites(
     let replicas = layout.replicas().zip(REGIONS);
     let replicas = replicas.map(|((node, name), region)| (Role::Replica, node, name, region));
     let all = voters.chain(replicas).chain(spare.map(voter));
+    let store = options.backups.then(|| Store::new(Arc::clone(time)));
+    let tokens = options
+        .model
+        .then(|| NodeSettings::write(root).expect("write the files of tokens and apps"));
     let site = |(role, node, name, region): (Role, NodeId, String, &str)| {
         let region: Region = region.parse().expect("a region");
         let health = Health {
@@ -328,6 +391,8 @@ fn sites(
             key: options.keys.then(|| {
                 DataKey::from_bytes(std::array::from_fn(|at| node.0.to_le_bytes()[at / 8]))
             }),
+            store: store.clone(),
+            tokens: tokens.clone(),
             name,
             region,
             incarnation: Incarnation(random.u128(..)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use anyhow::{Context as _, bail};
 use clap::{Parser, ValueEnum};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use tidemark_model::Report;
 use tidemark_simulation::{DiskFault, DuringCut, LinkFault, Options, Outcome, Victim, run};
 use tracing_subscriber::EnvFilter;
 
@@ -31,6 +33,12 @@ struct Args {
     #[arg(long, requires = "seed")]
     once: bool,
 
+    /// Run the workload in which every operation meets every fault; the seed adds some of the flags below
+    #[arg(long)]
+    model: bool,
+    /// Give the voters backups, which that workload restores
+    #[arg(long, requires = "model")]
+    backups: bool,
     /// Simulate several cells, with moves, copies on demand and parents
     #[arg(long)]
     cells: bool,
@@ -76,10 +84,17 @@ struct Args {
     /// Instead of all other faults and clients: a replica that holds a lease is cut off, and must not miss a write
     #[arg(long, value_name = "SCENARIO", requires = "once")]
     cut_holder: Option<DuringCut>,
+
+    /// Instead of a simulation: restore the backup that a simulation has copied to this folder
+    #[arg(long, value_name = "FOLDER", hide = true)]
+    restore_in: Option<PathBuf>,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
+    if let Some(folder) = &args.restore_in {
+        return tidemark_simulation::restore_in(folder).map(|()| ExitCode::SUCCESS);
+    }
     match args.seed {
         Some(seed) if args.once => once(seed, &args),
         first => several(
@@ -112,7 +127,11 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         link_fault: args.link_fault.zip(args.victim),
         reads: args.reads || args.cut_holder.is_some(),
         cut_holder: args.cut_holder,
+        model: args.model,
+        backups: args.backups,
     };
+    tidemark_host::run_blocking_work_in_place();
+    tidemark_engine::seed_randomness(seed.to_le_bytes()[0].into());
     tidemark_host::BootInstant::ignore_suspensions();
     let simulated = mad_turmoil::time::SimClocksGuard::init();
     // Use a fresh thread, for determinism: the main thread's random state depends on the environment.
@@ -147,6 +166,8 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         }
         let mut command = Command::new(&program);
         command.args(["--once", "--seed", &seed.to_string()]);
+        command.args(args.model.then_some("--model"));
+        command.args(args.backups.then_some("--backups"));
         command.args(args.cells.then_some("--cells"));
         command.args(args.changes.then_some("--changes"));
         command.args(args.keys.then_some("--keys"));
@@ -189,8 +210,11 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
             writeln!(out, "seed {seed}: {total}")?;
         }
     }
+    if args.model {
+        write!(out, "{}", total.report)?;
+    }
     writeln!(out, "{total}")?;
-    if args.reads {
+    if args.reads && !args.model {
         let count = total.replica_reads;
         writeln!(
             out,
@@ -213,6 +237,7 @@ struct Total {
     replica_reads: usize,
     violations: u64,
     faults: BTreeMap<String, u64>,
+    report: Report,
 }
 
 impl Total {
@@ -222,6 +247,7 @@ impl Total {
         self.moves += outcome.moves;
         self.replica_reads += outcome.replica_reads;
         self.terms += outcome.terms;
+        outcome.report.iter().for_each(|it| self.report.add(it));
         for (kind, count) in &outcome.faults {
             *self.faults.entry(kind.clone()).or_default() += count;
         }
@@ -238,6 +264,7 @@ impl std::fmt::Display for Total {
             replica_reads: _,
             violations,
             faults,
+            report: _,
         } = self;
         let minutes = simulated_ms / 60_000;
         let all: u64 = faults.values().sum();

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use tidemark_checker::{Outcome, Write};
+use tidemark_model::api::{Answer, Api, ApiRequest};
 use tidemark_protocol::{CellId, Reads, RequestId};
 use tokio::time::{sleep, timeout};
 
-use super::api::{Answer, Api, ApiRequest};
 use super::plain_reads::{HOLDER, set_reads, unless_faulted};
 use super::worker::{INSERT, acknowledgement};
 use super::{DATABASE, POLL_INTERVAL, PROGRESS_MAX, Workload, until};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use tidemark_model::api::{Api, ApiRequest};
 use tidemark_protocol::RequestId;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, ApiRequest};
 use super::{DATABASE, POLL_INTERVAL, Phase, Workload};
 
 /// The longest time between two acknowledged writes. An election takes about a second, and may need a second round.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidemark_model::api::{Api, ApiRequest};
 use tidemark_protocol::RequestId;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::api::{Api, ApiRequest};
 use super::{DATABASE, Workload};
 
 /// The documented delay that the first abandoned transaction causes a write. It halves for each next one, down to `LEAST`.

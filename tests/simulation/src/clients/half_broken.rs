@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use fastrand::Rng;
+use tidemark_model::api::Api;
 use tidemark_protocol::CellId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::api::Api;
 use super::probe::{Observations, PROBED, Probe, Service};
 use super::{POLL_INTERVAL, Phase, Workload, until};
 use crate::layout::cell_of;

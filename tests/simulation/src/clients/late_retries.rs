@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidemark_model::api::{Answer, Api, ApiError, ApiRequest};
 use tidemark_protocol::{FailureKind, RequestId};
 use tokio::time::sleep;
 
-use super::api::{Answer, Api, ApiError, ApiRequest};
 use super::{POLL_INTERVAL, Workload};
 
 /// How many recent operations are kept as candidates for a late retry.

@@ -3,7 +3,6 @@
 //! As in the tests of real processes there are *writers*, *sessions*, *readers* and *transactors*. They send each request to a
 //! random node, and record the answer. An answer that no fault explains is a violation.
 
-mod api;
 mod cut_holder;
 mod failovers;
 mod forgetful;
@@ -21,11 +20,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tidemark_checker::{Entry, Freshness, History, Recorder, Summary, check, check_values};
+use tidemark_model::api::{Api, ApiRequest};
+use tidemark_model::{Cluster, Report};
 use tidemark_protocol::{Bookmark, RequestId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::api::{Api, ApiRequest};
 pub use self::cut_holder::DuringCut;
 use self::half_broken::Plan;
 pub use self::half_broken::Victim;
@@ -36,7 +36,9 @@ use self::worker::Worker;
 use crate::layout::Layout;
 use crate::machines::Machines;
 use crate::monitor::{Monitor, agree};
+use crate::node::url;
 use crate::world::links::{LinkFault, Links};
+use crate::world::net::SimConnector;
 
 /// The database whose reads and writes are recorded and checked.
 const DATABASE: &str = "history";
@@ -128,9 +130,22 @@ impl Workload {
         self.enter(Phase::Done);
     }
 
+    /// Runs the workload of the model instead, which injects the faults itself.
+    pub(crate) async fn run_model(&self, cluster: &dyn Cluster, work: Duration) -> Report {
+        let (report, mut verdict) = tidemark_model::run(cluster, self.seed, work).await;
+        if verdict.is_ok() && self.layout.cells > 1 {
+            verdict = self.wait_for_rest().await;
+        }
+        if let Err(violation) = verdict {
+            self.monitor.violate(&violation);
+        }
+        self.enter(Phase::Done);
+        report
+    }
+
     async fn run_phases(self: Arc<Self>) -> Result<(), String> {
         let mut random = fastrand::Rng::with_seed(self.seed ^ 0x636c_6965_6e74_7300);
-        let api = Api::new();
+        let api = new_api();
         if let (Some(links), Some((kind, victim))) = (&self.links, self.link_fault) {
             let plans = [Plan::scripted(kind, victim)];
             return self.demand_progress(links, &plans, &api, &mut random).await;
@@ -312,6 +327,11 @@ impl Workload {
         });
         each.collect::<Vec<_>>().join("; ")
     }
+}
+
+/// Returns a client of the API, over the simulated network.
+fn new_api() -> Api {
+    Api::new(Arc::new(SimConnector::default()), url)
 }
 
 /// Fails if the history contradicts the final rows.

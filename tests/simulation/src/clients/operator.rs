@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tidemark_model::api::{Api, ApiError, ApiRequest};
 use tidemark_protocol::FailureKind;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, ApiError, ApiRequest};
 use super::{DATABASE, POLL_INTERVAL, PROGRESS_MAX, Workload};
 
 /// Only a few database names, so that cells often compete for one.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use fastrand::Rng;
 use serde_json::json;
 use tidemark_checker::{Freshness, Read, Reply, hrana_read};
+use tidemark_model::api::{Answer, Api, ApiError, ApiRequest, is_disk_fault};
 use tidemark_protocol::{FailureKind, Reads};
 use tokio::time::{Instant, sleep};
 
-use super::api::{Answer, Api, ApiError, ApiRequest, is_disk_fault};
 use super::worker::NEWEST;
 use super::{DATABASE, POLL_INTERVAL, PROGRESS_MAX, Phase, Workload};
 

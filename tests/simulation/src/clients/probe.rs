@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use tidemark_model::api::{Api, ApiError, ApiRequest};
 use tidemark_protocol::RequestId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::api::{Api, ApiError, ApiRequest};
 use crate::monitor::Monitor;
 
 /// The database that probes use.
@@ -87,7 +87,7 @@ impl Probe {
     ) -> Arc<Self> {
         let probe = Arc::new(Self {
             host,
-            api: Api::new(),
+            api: super::new_api(),
             monitor: Arc::clone(monitor),
             seen: Mutex::default(),
         });

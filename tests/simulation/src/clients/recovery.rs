@@ -17,11 +17,11 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tidemark_cells::{CellSummary, Drain, DrainProgress, OPERATIONS_PATH, Operation};
 use tidemark_directory::{Directory, VoterError};
 use tidemark_host::Connector;
+use tidemark_model::api::{Api, ApiError, ApiRequest};
 use tidemark_net::ClusterSecret;
 use tidemark_protocol::CellId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::{Api, ApiError, ApiRequest};
 use super::{ALL, POLL_INTERVAL, PROGRESS_MAX, Workload, until};
 use crate::machines::Machines;
 use crate::node::{SECRET, url};

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use serde_json::Value;
+use tidemark_model::api::{Api, ApiError, ApiRequest, is_disk_fault};
 use tidemark_protocol::FailureKind;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::api::{Api, ApiError, ApiRequest, is_disk_fault};
 use super::{ALL, POLL_INTERVAL, Workload};
 
 pub(super) const WATCHED: &str = "watched";

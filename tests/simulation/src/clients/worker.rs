@@ -7,10 +7,10 @@ use std::time::Duration;
 use tidemark_checker::{
     Acknowledgement, Freshness, Outcome, Plan, Read, Reply, TransactionDriver, Write,
 };
+use tidemark_model::api::{Answer, Api, ApiError, ApiRequest};
 use tidemark_protocol::{Bookmark, FailureKind, RequestId};
 use tokio::time::sleep;
 
-use super::api::{Answer, Api, ApiError, ApiRequest};
 use super::{DATABASE, Workload};
 
 pub(super) const INSERT: &str = "INSERT INTO entries (value) VALUES (?) RETURNING place";

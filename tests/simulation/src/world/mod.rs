@@ -7,4 +7,5 @@ pub(crate) mod kernel;
 pub(crate) mod links;
 pub(crate) mod net;
 pub(crate) mod scheduler;
+pub(crate) mod store;
 pub(crate) mod time;

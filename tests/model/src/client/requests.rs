@@ -1,0 +1,231 @@
+//! Sends a request until its outcome is known.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tidemark_protocol::FailureKind;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::Client;
+use crate::api::{Answer, ApiError, ApiRequest};
+use crate::credentials::OWNER;
+use crate::database::Database;
+use crate::{Violation, ensure};
+
+/// A request that gets no outcome for this long is a violation. Faults end much sooner.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// How many requests are kept for a late retry.
+const DONE_MAX: usize = 20;
+/// Some requests have this deadline, so that their answer may outlast a fault.
+const LONG_DEADLINE: Duration = Duration::from_secs(15);
+
+/// How a request has ended.
+pub(super) struct Settled<T> {
+    pub(super) result: Result<T, Refusal>,
+    /// Whether an earlier try has ended without a known outcome. It may still be on its way.
+    pub(super) was_in_doubt: bool,
+}
+
+/// A failure that no retry changes.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) kind: FailureKind,
+    pub(super) text: String,
+}
+
+/// A request that has taken effect.
+#[derive(Clone)]
+pub(super) struct Done {
+    request: ApiRequest,
+    /// A write's database. A deletion takes the answers to its writes with it.
+    database: Option<Rc<Database>>,
+    /// The part of the answer that a retry must repeat: a write's bookmark, and otherwise the result.
+    answer: Value,
+}
+
+impl Client<'_> {
+    /// Repeats `attempt` with the URLs of random nodes, or of the node `only`, until it succeeds or is refused.
+    pub(super) async fn settle<T>(
+        &self,
+        only: Option<usize>,
+        attempt: impl AsyncFn(&str) -> Result<T, ApiError>,
+    ) -> Result<Settled<T>, Violation> {
+        let (late, mut was_in_doubt) = (Instant::now() + PATIENCE, false);
+        loop {
+            let node = self.choose_node(only).await;
+            let error = match attempt(&node.url).await {
+                Ok(answer) => {
+                    return Ok(Settled {
+                        result: Ok(answer),
+                        was_in_doubt,
+                    });
+                }
+                Err(ApiError::Strange(text)) => {
+                    return Err(format!("{} answers: {text}", node.name));
+                }
+                Err(ApiError::Failed(kind, text))
+                    if !kind.retryable() && !self.is_outdated(&text) =>
+                {
+                    let result = Err(Refusal { kind, text });
+                    return Ok(Settled {
+                        result,
+                        was_in_doubt,
+                    });
+                }
+                Err(error) => error,
+            };
+            tracing::debug!(target: "model", "{} at {}: {error:?}", self.current_name(), node.name);
+            if error.is_in_doubt() {
+                was_in_doubt = true;
+                self.note(&format!("  the outcome at {} is unknown", node.name));
+            }
+            ensure!(
+                Instant::now() < late,
+                "no outcome within {PATIENCE:?}; {} answers: {error:?}",
+                node.name
+            );
+            sleep(self.random.millis(20..300)).await;
+        }
+    }
+
+    /// Whether a refusal comes from a node that has not yet learned that a suspension has ended.
+    pub(super) fn is_outdated(&self, text: &str) -> bool {
+        let is_over = |it: &Rc<Database>| it.was_edited.get() && !it.is_suspended();
+        text.contains("is suspended") && self.current.borrow().as_ref().is_some_and(is_over)
+    }
+
+    /// Returns the node for the next request. A fault that waits for this request begins now.
+    pub(super) async fn choose_node(&self, only: Option<usize>) -> crate::Node {
+        let passed = self.requests_before_fault.get();
+        self.requests_before_fault.set(passed.saturating_sub(1));
+        let trigger = self.trigger.borrow_mut().take_if(|_| passed == 0);
+        let mut aimed = None;
+        if let Some(trigger) = trigger {
+            let cell = self.current.borrow().as_ref().map_or(0, |it| it.cell.get());
+            let (go, told) = oneshot::channel();
+            // The fault may have stopped waiting. `go` is dropped then.
+            drop(trigger.send((cell, go)));
+            aimed = told.await.ok().flatten();
+            self.is_aimed_at.set(self.random.one_in(2));
+        }
+        self.any_node(only.or(aimed))
+    }
+
+    /// Returns the node `only`, or else any node, and often the client's own or the one that has had the last fault.
+    pub(super) fn any_node(&self, only: Option<usize>) -> crate::Node {
+        let mut nodes = self.run.cluster.nodes();
+        let victim = self.run.victim.get().filter(|_| self.random.one_in(6));
+        let home = Some(self.home).filter(|_| self.random.one_in(2));
+        nodes.swap_remove(
+            only.or(victim)
+                .or(home)
+                .unwrap_or_else(|| self.random.below(nodes.len())),
+        )
+    }
+
+    /// Sends one try.
+    pub(super) async fn send(&self, url: &str, request: &ApiRequest) -> Result<Answer, ApiError> {
+        let request = match self.is_aimed_at.take() || self.random.one_in(8) {
+            true => request.clone().within(LONG_DEADLINE),
+            false => request.clone(),
+        };
+        self.run.api.ask(url, request).await
+    }
+
+    /// Settles a request of the owner.
+    pub(super) async fn ask(&self, request: &ApiRequest) -> Result<Settled<Answer>, Violation> {
+        self.ask_at(None, request).await
+    }
+
+    pub(super) async fn ask_at(
+        &self,
+        only: Option<usize>,
+        request: &ApiRequest,
+    ) -> Result<Settled<Answer>, Violation> {
+        self.note(&request.summary());
+        let request = request.clone().token(OWNER);
+        self.settle(only, async |url| self.send(url, &request).await)
+            .await
+    }
+
+    /// Settles a request of the owner that must succeed, and returns its result.
+    pub(super) async fn demand(&self, request: &ApiRequest) -> Result<Value, Violation> {
+        Ok(self.ask(request).await?.result?.json["result"].take())
+    }
+
+    /// Settles an operation of the owner under a new id.
+    pub(super) async fn operate(&self, request: ApiRequest) -> Result<Settled<Answer>, Violation> {
+        let request = request.named(self.random.request_id());
+        let settled = self.ask(&request).await?;
+        if let Ok(answer) = &settled.result {
+            self.remember(request.token(OWNER), None, answer.json["result"].clone());
+        }
+        Ok(settled)
+    }
+
+    pub(super) fn remember(
+        &self,
+        request: ApiRequest,
+        database: Option<&Rc<Database>>,
+        answer: Value,
+    ) {
+        let mut done = self.done.borrow_mut();
+        done.push(Done {
+            request,
+            database: database.cloned(),
+            answer,
+        });
+        if done.len() > DONE_MAX {
+            done.remove(0);
+        }
+    }
+
+    /// Sends an earlier request again. If it took effect again, later steps would notice.
+    pub(super) async fn retry_late(&self) -> Result<(), Violation> {
+        let Done {
+            request,
+            database,
+            answer,
+        } = self.random.pick_recent(&self.done.borrow());
+        self.note(&format!("again: {}", request.summary()));
+        let attempt = async |url: &str| match self.send(url, &request).await {
+            // The database may be suspended by now.
+            Err(ApiError::Failed(FailureKind::Forbidden, _)) => Ok(None),
+            other => other.map(Some),
+        };
+        let again = match (self.settle(None, attempt).await?.result, &database) {
+            (_, Some(database)) if database.is_gone.get() => return Ok(()),
+            (again, _) => again?,
+        };
+        let Some(again) = again.filter(|it| it.json["results"][0]["error"].is_null()) else {
+            return Ok(());
+        };
+        let again = match database {
+            Some(_) => again
+                .bookmark()
+                .map_or(answer.clone(), |it| it.claimed().seq.0.into()),
+            None => again.json["result"].clone(),
+        };
+        ensure!(
+            again == answer,
+            "a retry gets {again}, and the first try got {answer}"
+        );
+        Ok(())
+    }
+}
+
+impl Refusal {
+    /// Whether the history lacks a state. After a fault, a leader's history may have a gap.
+    pub(super) fn is_gap(&self) -> bool {
+        self.kind == FailureKind::Gone
+            || (self.kind == FailureKind::BadRequest && self.text.contains("history"))
+    }
+}
+
+impl From<Refusal> for Violation {
+    fn from(Refusal { kind, text }: Refusal) -> Self {
+        format!("the request is refused as {}: {text}", kind.name())
+    }
+}

@@ -1,0 +1,91 @@
+//! What one or several runs have covered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::action::Action;
+use crate::entrance::Entrance;
+use crate::sql::Topic;
+
+type Counts = BTreeMap<String, u64>;
+
+/// How often each operation met each fault. An operation is an action, a topic of SQL or an entrance.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// How often each operation began.
+    pub operations: Counts,
+    /// How often each fault of the cluster was injected.
+    pub faults: Counts,
+    /// For each fault, how often each operation was in flight while it lasted.
+    pub pairs: BTreeMap<String, Counts>,
+    /// How often other things happened that show whether the checks had something to check.
+    pub events: Counts,
+}
+
+impl Report {
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Self) {
+        let add = |sum: &mut Counts, more: &Counts| {
+            more.iter()
+                .for_each(|(name, count)| *sum.entry(name.clone()).or_default() += count);
+        };
+        add(&mut self.operations, &other.operations);
+        add(&mut self.faults, &other.faults);
+        add(&mut self.events, &other.events);
+        for (fault, counts) in &other.pairs {
+            add(self.pairs.entry(fault.clone()).or_default(), counts);
+        }
+    }
+
+    pub(crate) fn pair(&self, fault: &str, operation: &str) -> u64 {
+        let count = self
+            .pairs
+            .get(fault)
+            .and_then(|counts| counts.get(operation));
+        count.copied().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let actions = Action::ALL.iter().map(|it| format!("{it:?}"));
+        let topics = Topic::ALL.iter().map(|it| format!("{it:?}"));
+        let entrances = Entrance::ALL.iter().map(|it| format!("{it:?}"));
+        let operations = BTreeSet::from_iter(actions.chain(topics).chain(entrances));
+        for (number, (fault, count)) in (1..).zip(&self.faults) {
+            writeln!(f, "fault {number:2}: {fault}, {count} times")?;
+        }
+        write!(f, "{:16}{:>8} |", "operation", "in all")?;
+        (1..=self.faults.len()).try_for_each(|number| write!(f, "{number:5}"))?;
+        for operation in &operations {
+            write!(
+                f,
+                "\n{operation:16}{:8} |",
+                self.operations.get(operation).unwrap_or(&0)
+            )?;
+            self.faults
+                .keys()
+                .try_for_each(|fault| write!(f, "{:5}", self.pair(fault, operation)))?;
+        }
+        let mut missing = 0;
+        for fault in self.faults.keys() {
+            let never = operations.iter().filter(|it| self.pair(fault, it) == 0);
+            let never = Vec::from_iter(never.map(String::as_str));
+            missing += never.len();
+            match never.len() {
+                0 => {}
+                count if count == operations.len() => {
+                    write!(f, "\n{fault} never met an operation")?
+                }
+                _ => write!(f, "\n{fault} never met {}", never.join(", "))?,
+            }
+        }
+        let all = operations.len() * self.faults.len();
+        writeln!(f, "\n{} of {all} pairs occurred", all - missing)?;
+        self.events
+            .iter()
+            .try_for_each(|(event, count)| writeln!(f, "{event}: {count}"))
+    }
+}
