@@ -23,6 +23,8 @@ pub struct Api {
     http: reqwest::Client,
     /// Whether responses are validated against the OpenAPI description.
     described: bool,
+    /// The token that every request presents, if any.
+    token: Option<String>,
 }
 
 /// An HTTP response with any status.
@@ -84,6 +86,10 @@ impl Api {
         self
     }
 
+    pub(crate) fn with_token(self, token: Option<String>) -> Self {
+        Self { token, ..self }
+    }
+
     fn trusting(base: &str, trust: &Trust) -> Self {
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(trust.client_config())
@@ -94,6 +100,7 @@ impl Api {
             base: base.to_owned(),
             http,
             described: false,
+            token: None,
         }
     }
 
@@ -115,6 +122,9 @@ impl Api {
             .http
             .request(method.clone(), format!("{}{path}", self.base))
             .body(body);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token);
+        }
         for (name, value) in headers {
             request = request.header(*name, *value);
         }

@@ -14,7 +14,7 @@ use crate::api::{Api, Reply};
 use crate::cell::current_leader;
 use crate::cluster::{CLUSTER_SECRET, Place};
 use crate::node::Node;
-use crate::{agreement, program, wait};
+use crate::{agreement, node_program, program, wait};
 
 /// Cells that joined one after another, so the index of each is its number.
 #[derive(Debug)]
@@ -170,14 +170,20 @@ impl Cells {
 
     /// Kills a cell of one voter. A new voter is recovered from its disk, and rejoins the cluster.
     pub async fn recover(&mut self, cell: usize, region: &str) {
+        self.kill_cell(cell);
+        let mut voter = self.node("recovered", &["primary", "--region", region]);
+        Self::recover_on(&mut voter, &self.voters[cell][0].data()).await;
+        self.voters[cell][0] = voter;
+    }
+
+    /// Recovers a cell from `disk` on a new voter, lets it rejoin the cluster, and waits until it is ready.
+    pub async fn recover_on(voter: &mut Node, disk: &Path) {
         let run = async |command: &mut Command| {
             let ran = program::run(command, wait::SOON).await;
             assert!(ran.as_ref().is_ok_and(program::Ran::success), "{ran:?}");
         };
-        self.kill_cell(cell);
-        let mut voter = self.node("recovered", &["primary", "--region", region]);
-        let disks = [voter.data(), self.voters[cell][0].data()];
-        run(Command::new(&self.program)
+        let disks = [voter.data(), disk.to_owned()];
+        run(Command::new(node_program())
             .args(["recover", "--data"])
             .args(disks))
         .await;
@@ -188,12 +194,11 @@ impl Cells {
         })
         .await;
         let target = ["--url", &voter.url(), "--cluster-secret", Self::SECRET];
-        run(Command::new(&self.program)
+        run(Command::new(node_program())
             .args(["cells", "rejoin"])
             .args(target))
         .await;
         voter.ready().await;
-        self.voters[cell][0] = voter;
     }
 
     /// Makes a node with these arguments and the cluster's flags. It is neither started nor listed.
@@ -207,6 +212,12 @@ impl Cells {
         self.directory.path()
     }
 
+    /// Sets whether the nodes' files are kept when the cluster is dropped. Returns their folder.
+    pub fn keep_files(&mut self, keep: bool) -> &Path {
+        self.directory.disable_cleanup(keep);
+        self.directory.path()
+    }
+
     /// The node id of a voter.
     pub fn voter_id(cell: usize, at: usize) -> String {
         format!("{:016x}", 16 * cell + at + 1)
@@ -217,10 +228,20 @@ impl Cells {
         self.voters.iter().flatten().chain(&self.replicas)
     }
 
+    /// All nodes, the voters first.
+    pub fn nodes_mut(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.voters.iter_mut().flatten().chain(&mut self.replicas)
+    }
+
+    /// The index in its cell of the voter that leads it now. If several claim to, the one with the highest term.
+    pub async fn current_leader(&self, cell: usize) -> Option<usize> {
+        current_leader(&self.voters[cell]).await
+    }
+
     /// Waits until a voter leads the cell, and returns its index there.
     pub async fn leader(&self, cell: usize) -> usize {
         let what = format!("a voter leads cell {cell}");
-        let leads = async || current_leader(&self.voters[cell]).await;
+        let leads = async || self.current_leader(cell).await;
         wait::every(wait::STATUS_INTERVAL, &what, wait::SOON, leads).await
     }
 

@@ -3,7 +3,7 @@
 //! The node preloads a small library (`clocks/clock.c`), which adds an offset from a file to the time of day. It can also
 //! make the clock of `Instant` run fast, or stop it. Note: libfaketime does the same, but hangs in a process whose allocator is jemalloc.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,6 +24,9 @@ pub struct Clocks {
 }
 
 impl Clocks {
+    /// How far a test sets a clock from the right time, in seconds: from a second to ten years, either way.
+    pub const JUMPS_S: [i64; 6] = [1, 60, 16 * 60, 3600, 40 * 86_400, 10 * 365 * 86_400];
+
     /// Builds the library, and a wrapper script for `program`.
     pub fn new(program: &str) -> Self {
         Self::build(program, "")
@@ -75,7 +78,7 @@ impl Clocks {
         write_setting(node, 0, ahead_s);
     }
 
-    /// Freezes a node and stops its clock of `Instant`, as a suspension of its machine does. It works once for each node.
+    /// Freezes a node and stops its clock of `Instant`, as a suspension of its machine does.
     pub fn suspend(node: &Node) -> Suspension {
         node.freeze();
         Suspension(Instant::now())
@@ -95,16 +98,26 @@ impl Suspension {
     /// Wakes the node that was suspended.
     pub fn end(self, node: &Node) {
         let missed_ns = i64::try_from(self.0.elapsed().as_nanos()).expect("less than centuries");
-        write_setting(node, 1, missed_ns);
+        write_setting(node, 1, read_setting(node, 1) + missed_ns);
         node.thaw();
     }
 }
 
 /// Writes one of the numbers that `clock.c` reads.
 fn write_setting(node: &Node, index: u64, value: i64) {
-    let clock = node.data().with_file_name("clock");
-    let clock = OpenOptions::new().write(true).open(clock);
-    let clock = clock.expect("the clock of a node that was started");
-    let set = clock.write_all_at(&value.to_ne_bytes(), index * 8);
+    let set = settings(node).write_all_at(&value.to_ne_bytes(), index * 8);
     set.expect("set a clock");
+}
+
+fn read_setting(node: &Node, index: u64) -> i64 {
+    let mut bytes = [0; 8];
+    let read = settings(node).read_exact_at(&mut bytes, index * 8);
+    read.expect("read a clock");
+    i64::from_ne_bytes(bytes)
+}
+
+fn settings(node: &Node) -> File {
+    let clock = node.data().with_file_name("clock");
+    let clock = OpenOptions::new().read(true).write(true).open(clock);
+    clock.expect("the clock of a node that was started")
 }

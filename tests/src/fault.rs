@@ -5,6 +5,8 @@ use std::time::Duration;
 use tidemark_deploy::Link;
 
 use crate::cell::Cell;
+use crate::links::Links;
+use crate::node::Node;
 
 /// A fault that is injected into a voter, and undone later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,13 +44,18 @@ impl Fault {
 
     /// Injects the fault into the voter at index `at`.
     pub fn inject(self, cell: &mut Cell, at: usize) {
+        self.inject_into(&mut cell.voters[at], &cell.links, at);
+    }
+
+    /// Injects the fault into a node that has the index `at` in `links`.
+    pub fn inject_into(self, node: &mut Node, links: &Links, at: usize) {
         match self {
-            Self::Kill => cell.voters[at].kill(),
-            Self::Freeze => cell.voters[at].freeze(),
-            Self::Isolate => cell.links.isolate(at),
-            Self::Deafen => cell.links.block_inbound(at),
-            Self::Mute => cell.links.mute(at),
-            Self::Slow => cell.links.set_link(at, Self::SLOW),
+            Self::Kill => node.kill(),
+            Self::Freeze => node.freeze(),
+            Self::Isolate => links.isolate(at),
+            Self::Deafen => links.block_inbound(at),
+            Self::Mute => links.mute(at),
+            Self::Slow => links.set_link(at, Self::SLOW),
         }
     }
 

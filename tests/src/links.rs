@@ -23,7 +23,7 @@ pub struct Links {
 
 impl Links {
     /// Starts a relay for each ordered pair of addresses.
-    pub(crate) async fn between(addresses: &[SocketAddr]) -> Self {
+    pub async fn between(addresses: &[SocketAddr]) -> Self {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut relays = BTreeMap::new();
         for from in 0..addresses.len() {
@@ -42,7 +42,7 @@ impl Links {
     }
 
     /// Starts relays from a replica to all voters, and returns their URLs.
-    pub(crate) async fn of_replica(&mut self, index: usize, voters: &[SocketAddr]) -> Vec<String> {
+    pub async fn of_replica(&mut self, index: usize, voters: &[SocketAddr]) -> Vec<String> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut urls = Vec::new();
         for (to, target) in voters.iter().enumerate() {
@@ -56,7 +56,7 @@ impl Links {
     }
 
     /// Returns each other voter's index, and the URL through which this voter reaches it.
-    pub(crate) fn from(&self, index: usize) -> impl Iterator<Item = (usize, String)> {
+    pub fn from(&self, index: usize) -> impl Iterator<Item = (usize, String)> {
         let own = self
             .relays
             .iter()

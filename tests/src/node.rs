@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::io::retry_on_intr;
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tidemark_encryption::{EncryptedDisk, NodeKeys, WrappedKey};
 use tidemark_host::DiskPath;
 
@@ -42,6 +42,8 @@ pub struct Node {
     address: SocketAddr,
     /// The file of root certificates that clients trust. `None` if the node uses plain HTTP.
     roots: Option<PathBuf>,
+    /// The token that the node requires of its clients, if any.
+    token: Option<String>,
     process: Option<Child>,
     /// The standard input, from which the node reads fail points.
     stdin: Option<ChildStdin>,
@@ -76,6 +78,7 @@ impl Node {
             directory: directory.to_owned(),
             address: free_address(),
             roots: None,
+            token: None,
             process: None,
             stdin: None,
             running: Running::default(),
@@ -111,6 +114,12 @@ impl Node {
     /// Appends command line arguments.
     pub fn add_arguments(&mut self, words: impl IntoIterator<Item = String>) {
         self.arguments.extend(words);
+    }
+
+    /// Makes the node require this token from its next start on. [`Node::api`] then presents it.
+    pub fn require_token(&mut self, token: &str) {
+        self.add_arguments([format!("--token={token}")]);
+        self.token = Some(token.to_owned());
     }
 
     /// Where [`Node::give_key`] puts its key.
@@ -180,10 +189,11 @@ impl Node {
 
     /// A plain HTTP client of the node.
     pub fn api(&self) -> Api {
-        match &self.roots {
+        let api = match &self.roots {
             Some(roots) => Api::with_roots(&self.url(), roots),
             None => Api::of_node(&self.url()),
-        }
+        };
+        api.with_token(self.token.clone())
     }
 
     /// Runs a command of the program in `directory`, against this node.
@@ -243,8 +253,11 @@ impl Node {
 
     /// Sets a fail point from the next start on, before the node does anything.
     pub fn set_point_at_start(&mut self, point: &Point) {
-        let variable = points::AT_START.to_owned();
-        self.variables.push((variable, point.to_string()));
+        let mut variables = self.variables.iter_mut();
+        match variables.find(|(name, _)| name == points::AT_START) {
+            Some((_, lines)) => lines.push_str(&format!("\n{point}")),
+            None => (self.variables).push((points::AT_START.to_owned(), point.to_string())),
+        }
     }
 
     /// Sets a fail point in the running process. Waits until the process has confirmed that, or has crashed.
@@ -349,9 +362,10 @@ impl Node {
 
     /// Pauses the process with SIGSTOP.
     pub fn freeze(&self) {
-        signal(self.pid(), "STOP");
-        // Wait for the stop: other threads keep running until the one that gets the signal is scheduled.
         let pid = Pid::from_child(self.process.as_ref().expect("a running node"));
+        // `signal` would take milliseconds, in which the node may answer the request at which a test aims.
+        kill_process(pid, Signal::STOP).expect("send SIGSTOP");
+        // Wait for the stop: other threads keep running until the one that gets the signal is scheduled.
         let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         retry_on_intr(|| waitid(WaitId::Pid(pid), states)).expect("wait for the node to stop");
     }
@@ -363,11 +377,23 @@ impl Node {
 
     /// Sends SIGTERM, waits until the process exits, and asserts that it succeeded.
     pub async fn stop(&mut self) {
+        if self.process.is_some() {
+            self.ask_to_stop();
+        }
+        self.stopped().await;
+    }
+
+    /// Sends SIGTERM.
+    pub fn ask_to_stop(&self) {
+        signal(self.pid(), "TERM");
+    }
+
+    /// Waits until a process that was asked to stop exits, and asserts that it succeeded. Does nothing if there is no process.
+    pub async fn stopped(&mut self) {
         let Some(mut process) = self.process.take() else {
             return;
         };
         self.running.set(None);
-        signal(process.id(), "TERM");
         let ended = wait::soon(&format!("{} stops", self.name), async || {
             process.try_wait().expect("look at a process")
         })

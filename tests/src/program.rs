@@ -62,6 +62,11 @@ impl Ran {
     pub fn success(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
+
+    /// The exit code. `None` if the program timed out, or was ended by a signal.
+    pub fn code(&self) -> Option<i32> {
+        self.status?.code()
+    }
 }
 
 /// Runs a program to completion, or kills it after `longest`.

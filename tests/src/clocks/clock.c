@@ -2,7 +2,10 @@
    file's second number is the time that the monotonic clock has missed, as it does while a machine is suspended. The file is mapped, so
    that it can be changed while the process runs. Nothing here allocates: it is used by allocators. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <fcntl.h>
+#include <linux/futex.h>
+#include <stdarg.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
@@ -36,6 +39,28 @@ __attribute__((constructor)) static void begin(void) {
     struct timespec now;
     if (getenv("CLOCK_FAST") && syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &now) == 0)
         fast_from_ns = now.tv_sec * NS_PER_S + now.tv_nsec;
+}
+
+/* Rust waits on a futex until a time of the monotonic clock. The kernel's clock has missed no time, so it would end such a wait
+   at once, and the thread would spin. */
+long syscall(long number, ...) {
+    static long (*real)(long, ...);
+    /* Since glibc 2.34, a dlsym that succeeds allocates nothing. */
+    if (!real) real = dlsym(RTLD_NEXT, "syscall");
+    long words[6];
+    va_list given;
+    va_start(given, number);
+    for (int at = 0; at < 6; at++) words[at] = va_arg(given, long);
+    va_end(given);
+    struct timespec until;
+    if (number == SYS_futex && (int)words[1] == FUTEX_WAIT_BITSET_PRIVATE && words[3]) {
+        until = *(struct timespec *)words[3];
+        long long ns = until.tv_nsec + setting(SUSPENDED_NS);
+        until.tv_sec += ns / NS_PER_S;
+        until.tv_nsec = ns % NS_PER_S;
+        words[3] = (long)&until;
+    }
+    return real(number, words[0], words[1], words[2], words[3], words[4], words[5]);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *to) {

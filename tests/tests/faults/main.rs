@@ -11,6 +11,7 @@ mod large;
 mod long_reads;
 mod members;
 mod memory;
+mod model;
 mod overload;
 mod recover;
 mod reports;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -15,30 +16,36 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// Status, code and message of an error.
-pub(super) type Answer = (u16, &'static str, &'static str);
+pub(crate) type Answer = (u16, &'static str, &'static str);
 /// Returns the error for a request that the mock is to refuse.
-pub(super) type Rule = fn(&Method, &HeaderMap) -> Option<Answer>;
+pub(crate) type Rule = fn(&Method, &HeaderMap) -> Option<Answer>;
 
 struct Content {
     objects: BTreeMap<String, Bytes>,
     rule: Rule,
+    /// How long each request takes to arrive.
+    delay: Duration,
 }
 
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     address: SocketAddr,
     content: Arc<Mutex<Content>>,
     server: JoinHandle<()>,
 }
 
 impl Bucket {
-    pub(super) async fn start(authority: &Authority, rule: Rule) -> Self {
+    pub(crate) async fn start(authority: &Authority, rule: Rule) -> Self {
         let certificate = Certificate::open(authority.certificate(), authority.key());
         let certificate = certificate.expect("a certificate");
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("an address");
         let front = Front(TlsListener::new(socket, &certificate, PlainHttp::All, None));
-        let objects = BTreeMap::new();
-        let content = Arc::new(Mutex::new(Content { objects, rule }));
+        let (objects, delay) = (BTreeMap::new(), Duration::ZERO);
+        let content = Arc::new(Mutex::new(Content {
+            objects,
+            rule,
+            delay,
+        }));
         let router = Router::new().fallback(answer);
         let router = router.with_state(Arc::clone(&content));
         let server = tokio::spawn(async { axum::serve(front, router).await.expect("serve") });
@@ -54,7 +61,7 @@ impl Bucket {
     }
 
     /// The environment variables that point a program to this bucket.
-    pub(super) fn variables(&self, scheme: &str) -> Vec<(String, String)> {
+    pub(crate) fn variables(&self, scheme: &str) -> Vec<(String, String)> {
         let variables = [
             ("AWS_ACCESS_KEY_ID", "mock"),
             ("AWS_SECRET_ACCESS_KEY", "mock"),
@@ -65,8 +72,21 @@ impl Bucket {
         owned.into()
     }
 
-    pub(super) fn set_rule(&self, rule: Rule) {
+    pub(crate) fn set_rule(&self, rule: Rule) {
         self.content().rule = rule;
+    }
+
+    pub(crate) fn set_delay(&self, delay: Duration) {
+        self.content().delay = delay;
+    }
+
+    /// Returns the objects in a folder, by their names below it.
+    pub(crate) fn objects_below(&self, folder: &str) -> Vec<(String, Bytes)> {
+        let below = |(key, content): (&String, &Bytes)| {
+            let name = key.strip_prefix(folder)?.strip_prefix('/')?;
+            Some((name.to_owned(), content.clone()))
+        };
+        self.content().objects.iter().filter_map(below).collect()
     }
 
     pub(super) fn has(&self, part_of_name: &str) -> bool {
@@ -118,7 +138,9 @@ async fn answer(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let Content { objects, rule } = &mut *content.lock().expect("no panic");
+    let delay = content.lock().expect("no panic").delay;
+    tokio::time::sleep(delay).await;
+    let Content { objects, rule, .. } = &mut *content.lock().expect("no panic");
     if let Some(refusal) = rule(&method, &headers) {
         return error(refusal);
     }

@@ -1,7 +1,7 @@
 //! Time travel through the API, at any node and across node failures.
 
 pub(crate) mod branch;
-mod bucket;
+pub(crate) mod bucket;
 mod cluster;
 mod copy;
 mod files;

@@ -10,8 +10,6 @@ use tidemark_tests::{Api, Cell, Clocks, Layout, Load, Node, Reply, Seed, Workloa
 use super::{PATIENCE, PROGRESS, rounds};
 use crate::node_program;
 
-/// How far a clock may be from the right time, in seconds: from a second to ten years, either way.
-const JUMPS_S: [i64; 6] = [1, 60, 16 * 60, 3600, 40 * 86_400, 10 * 365 * 86_400];
 const LOAD: Load = Load {
     writers: 16,
     sessions: 8,
@@ -65,7 +63,7 @@ async fn clocks_that_jump_break_no_promise() {
             } else {
                 nodes[random.usize(..nodes.len())]
             };
-            let jump = random.choice(JUMPS_S).expect("there are jumps");
+            let jump = random.choice(Clocks::JUMPS_S).expect("there are jumps");
             let ahead_s = if random.bool() { jump } else { -jump };
             workload.fault(None);
             set(node, ahead_s).await;

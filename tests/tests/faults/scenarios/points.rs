@@ -91,6 +91,20 @@ const TENANTS: &[&str] = &[
 ];
 /// The simulation has the test of this point.
 const CLOCK: &[&str] = &["sabotage::clock"];
+/// The workload of `tidemark-model` finds these points in the suite `simulation`, those of backups under `assume::frequent_uploads`.
+const MODEL: &[&str] = &[
+    "assume::frequent_uploads",
+    "sabotage::backup_catch_up",
+    "sabotage::backup_read_index",
+    "sabotage::reader_schema",
+    "sabotage::restore_version",
+    "sabotage::rollback_schema",
+    "sabotage::setting_statements",
+    "sabotage::writer_schema",
+    "sabotage::writer_statistics",
+];
+/// The same workload finds this point on real processes, in a run of `model` with `TIDEMARK_BREAK`.
+const REPLACED: &[&str] = &["sabotage::replaced_cell"];
 /// The test of a restart in `cells::on_demand` slows a replica down at this point.
 const OPENING: &[&str] = &["replica::before_begin"];
 /// Fail points that lengthen a node's timeouts at its start. `large` and `overload` use them.
@@ -427,7 +441,7 @@ fn every_point_has_its_test() {
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
         REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TENANTS,
-        CLOCK, OPENING, TIMEOUTS,
+        CLOCK, MODEL, REPLACED, OPENING, TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(
