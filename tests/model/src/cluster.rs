@@ -35,6 +35,9 @@ pub trait Cluster {
     /// The first must depose a leader without a restart, where the cluster has such a fault.
     fn faults(&self) -> Vec<String>;
 
+    /// Whether a node is one that this fault can ever hit.
+    fn may_hit(&self, fault: &str, node: usize) -> bool;
+
     /// Injects a fault at a node, without delay, because a request is in flight. Another fault may still last.
     ///
     /// Returns false, and does nothing, if the fault does not fit this node or the other fault.

@@ -247,7 +247,7 @@ impl Database {
         (is_near_limit && (text.contains("size limit") || text.contains(r#""kind":"full""#)))
             || (self.setting("drop_protection") == true
                 && sql.contains("DROP TABLE")
-                && text.contains("check_drops"))
+                && text.contains("drop protection"))
             || (sql.contains("case_sensitive_like") && text.contains("would damage"))
     }
 
@@ -328,15 +328,18 @@ fn last(mut results: Vec<Rows>) -> Rows {
 /// Runs statements as one transaction.
 fn transact(session: &Session, statements: &[String]) -> Result<Vec<Rows>, String> {
     if statements == [VACUUM] {
-        // libSQL's VACUUM damages the table that lists the vector indexes, and a node's does not.
+        // libSQL's VACUUM doubles the rows of the table that lists the vector indexes, and a node's does not.
+        let list = "libsql_vector_meta_shadow";
         let has_vectors = session
-            .run("SELECT 1 FROM libsql_vector_meta_shadow")
+            .run(&format!("CREATE TEMP TABLE kept AS SELECT * FROM {list}"))
             .is_ok();
-        return Ok(vec![if has_vectors {
-            Rows::default()
-        } else {
-            session.run(VACUUM)?
-        }]);
+        let rows = session.run(VACUUM)?;
+        if has_vectors {
+            session.run_script(&format!(
+                "DELETE FROM {list}; INSERT INTO {list} SELECT * FROM kept"
+            ))?;
+        }
+        return Ok(vec![rows]);
     }
     session.run("BEGIN")?;
     let results: Result<_, _> = statements.iter().map(|sql| session.run(sql)).collect();

@@ -24,7 +24,7 @@ pub(crate) const HANDOVER: &str = "Handover";
 /// A fault waits this long for the action at which it is aimed, and then comes anyway.
 const AIM_MAX: Duration = Duration::from_millis(1500);
 /// Each fault is aimed at the requests of this many clients.
-const AIMED_CLIENTS: usize = 3;
+const AIMED_CLIENTS: usize = 4;
 
 /// With this, a client reports the cell of its next request. It then waits to be told at which node to send it.
 pub(crate) type Trigger = oneshot::Sender<(u64, oneshot::Sender<Option<usize>>)>;
@@ -92,13 +92,19 @@ impl<'a> Faults<'a> {
         };
         let aimed = (first..first + AIMED_CLIENTS).map(|at| &self.clients[at % self.clients.len()]);
         let waiting = Vec::from_iter(join_all(aimed.map(aim)).await.into_iter().flatten());
-        let (cell, nodes) = (
-            waiting.first().map_or(0, |(cell, _)| *cell),
-            run.cluster.nodes(),
+        let nodes = run.cluster.nodes();
+        let targets = Vec::from_iter(
+            (0..nodes.len()).filter(|it| fault == HANDOVER || run.cluster.may_hit(fault, *it)),
         );
+        let leader = run
+            .cluster
+            .leader(waiting.first().map_or(0, |(cell, _)| *cell))
+            .await;
+        let victim =
+            leader.filter(|it| targets.contains(it) && (fault == HANDOVER || !random.one_in(4)));
+        let victim = victim.unwrap_or_else(|| random.pick(&targets));
+        let cell = nodes[victim].cell().unwrap_or_default();
         let leader = run.cluster.leader(cell).await;
-        let victim = leader.filter(|_| fault == HANDOVER || !random.one_in(4));
-        let victim = victim.unwrap_or_else(|| random.below(nodes.len()));
         let release = move || {
             for (_, go) in waiting {
                 // The client has ended if it no longer waits.

@@ -1,5 +1,8 @@
 //! What a seed turns on.
 
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
 use crate::action::Action;
 use crate::entrance::Entrance;
 use crate::random::Random;
@@ -25,11 +28,17 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn everything() -> Self {
+    /// Has all actions, topics and entrances. If `only` names some of a list, that list has no others.
+    pub(crate) fn limited_to(only: &[String]) -> Self {
+        let name = |it: &dyn Debug| format!("{it:?}");
         Self {
-            actions: [Action::ALL, &FREQUENT, &FREQUENT, &FREQUENT].concat(),
-            topics: Topic::ALL.to_vec(),
-            entrances: Entrance::ALL.to_vec(),
+            actions: named(
+                [Action::ALL, &FREQUENT, &FREQUENT, &FREQUENT].concat(),
+                only,
+                |it| name(it),
+            ),
+            topics: named(Topic::ALL.to_vec(), only, |it| name(it)),
+            entrances: named(Entrance::ALL.to_vec(), only, |it| name(it)),
         }
     }
 
@@ -55,4 +64,20 @@ impl Plan {
             entrances: self.entrances.clone(),
         }
     }
+}
+
+/// Returns the items that `only` names, or all if it names none of them.
+pub(crate) fn named<T>(mut items: Vec<T>, only: &[String], name: impl Fn(&T) -> String) -> Vec<T> {
+    if items.iter().any(|it| only.contains(&name(it))) {
+        items.retain(|it| only.contains(&name(it)));
+    }
+    items
+}
+
+/// Returns the names of all actions, topics and entrances.
+pub(crate) fn operations() -> BTreeSet<String> {
+    let actions = Action::ALL.iter().map(|it| format!("{it:?}"));
+    let topics = Topic::ALL.iter().map(|it| format!("{it:?}"));
+    let entrances = Entrance::ALL.iter().map(|it| format!("{it:?}"));
+    actions.chain(topics).chain(entrances).collect()
 }

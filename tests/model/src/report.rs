@@ -1,13 +1,11 @@
 //! What one or several runs have covered.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::Action;
-use crate::entrance::Entrance;
-use crate::sql::Topic;
+use crate::plan::operations;
 
 type Counts = BTreeMap<String, u64>;
 
@@ -50,10 +48,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let actions = Action::ALL.iter().map(|it| format!("{it:?}"));
-        let topics = Topic::ALL.iter().map(|it| format!("{it:?}"));
-        let entrances = Entrance::ALL.iter().map(|it| format!("{it:?}"));
-        let operations = BTreeSet::from_iter(actions.chain(topics).chain(entrances));
+        let operations = operations();
         for (number, (fault, count)) in (1..).zip(&self.faults) {
             writeln!(f, "fault {number:2}: {fault}, {count} times")?;
         }

@@ -14,7 +14,7 @@ use crate::database::Database;
 use crate::faults::{Faults, HANDOVER};
 use crate::journal::Journal;
 use crate::judge::Judge;
-use crate::plan::Plan;
+use crate::plan::{Plan, named, operations};
 use crate::random::Random;
 use crate::{Cluster, Report, Violation};
 
@@ -35,10 +35,29 @@ pub(crate) struct Run<'a> {
 
 /// Runs the workload of `seed` on a new cluster, with faults for the time `work`. An error has the first violation, and the steps
 /// that led to it.
-pub async fn run(cluster: &dyn Cluster, seed: u64, work: Duration) -> (Report, Result<(), String>) {
+///
+/// `only` may name actions, topics, entrances and faults, as the report does. The run then leaves the others of that kind out.
+pub async fn run(
+    cluster: &dyn Cluster,
+    seed: u64,
+    work: Duration,
+    only: &[String],
+) -> (Report, Result<(), String>) {
     let random = Random::new(seed);
     let mut known = cluster.faults();
     known.extend([HANDOVER; 2].map(str::to_owned));
+    if let Some(unknown) = only
+        .iter()
+        .find(|it| !known.contains(it) && !operations().contains(*it))
+    {
+        return (
+            Report::default(),
+            Err(format!(
+                "{unknown} is no operation, and no fault of this cluster"
+            )),
+        );
+    }
+    let known = named(known, only, String::clone);
     let run = Run {
         cluster,
         api: Api::new(cluster.connector(), str::to_owned),
@@ -48,7 +67,12 @@ pub async fn run(cluster: &dyn Cluster, seed: u64, work: Duration) -> (Report, R
         victim: Cell::default(),
         is_over: Cell::default(),
     };
-    let (plan, shared_schema) = (Plan::everything().narrowed(&random), random.seed());
+    let (plan, shared_schema) = (Plan::limited_to(only), random.seed());
+    let plan = if only.is_empty() {
+        plan.narrowed(&random)
+    } else {
+        plan
+    };
     let client = |number| Client::new(&run, number, &plan, shared_schema, random.seed());
     let clients = Vec::from_iter((0..CLIENTS).map(client));
     let backups = Backups::new(&run, random.seed());

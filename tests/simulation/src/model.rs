@@ -133,12 +133,15 @@ impl Cluster for SimulatedCluster {
         names
     }
 
+    fn may_hit(&self, fault: &str, node: usize) -> bool {
+        link_fault(fault).is_none() || self.sites[node].votes_in().is_some()
+    }
+
     fn begin<'a>(&'a self, fault: &'a str, node: usize) -> LocalBoxFuture<'a, bool> {
         let site = &self.sites[node];
         Box::pin(async move {
-            let mut link_faults = LinkFault::value_variants().iter();
-            if let Some(kind) = link_faults.find(|it| format!("{it:?}") == fault) {
-                return self.break_links(*kind, site);
+            if let Some(kind) = link_fault(fault) {
+                return self.break_links(kind, site);
             }
             match fault {
                 STOP => {
@@ -187,4 +190,9 @@ impl Cluster for SimulatedCluster {
         let store = site.store.as_ref().expect("the voters have backups");
         Box::pin(async move { backups::restore(store, site.node, databases, site.backup_key()) })
     }
+}
+
+fn link_fault(name: &str) -> Option<LinkFault> {
+    let mut all = LinkFault::value_variants().iter().copied();
+    all.find(|it| format!("{it:?}") == name)
 }

@@ -76,6 +76,8 @@ pub struct Options {
     pub model: bool,
     /// Whether the voters have backups. Only the workload of the model restores them.
     pub backups: bool,
+    /// The operations and faults to which that workload is limited, if any.
+    pub only: Vec<String>,
 }
 
 impl Options {
@@ -243,9 +245,10 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     });
     sim.client(CLIENTS, {
         let (table, report) = (Arc::clone(&table), Arc::clone(&report));
+        let only = options.only.clone();
         async move {
             match cluster {
-                Some(cluster) => drop(report.set(table.run_model(&cluster, work).await)),
+                Some(cluster) => drop(report.set(table.run_model(&cluster, work, &only).await)),
                 None => table.run().await,
             }
             Ok(())

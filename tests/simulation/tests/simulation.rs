@@ -1,5 +1,9 @@
 //! The longer simulations that CI runs.
 
+#[path = "long/half_broken.rs"]
+mod half_broken;
+#[path = "long/model.rs"]
+mod model;
 #[path = "it/program.rs"]
 mod program;
 

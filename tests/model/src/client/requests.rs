@@ -108,7 +108,7 @@ impl Client<'_> {
             // The fault may have stopped waiting. `go` is dropped then.
             drop(trigger.send((cell, go)));
             aimed = told.await.ok().flatten();
-            self.is_aimed_at.set(self.random.one_in(2));
+            self.is_aimed_at.set(!self.random.one_in(4));
         }
         self.any_node(only.or(aimed))
     }

@@ -63,8 +63,22 @@ impl Client<'_> {
                 None => Ok(()),
             }
         };
-        if self.receive(database, request, take).await? == Some(FailureKind::Gone) {
-            database.mirror.take();
+        let ended = self.receive(database, request, take).await?;
+        if let Some(FailureKind::Gone | FailureKind::LostCursor) = ended {
+            let seen = database
+                .mirror
+                .take()
+                .cursor()
+                .map(|it| it.bookmark.claimed());
+            let is_kept = database
+                .states_from(0)
+                .iter()
+                .any(|it| Some(it.bookmark.claimed()) == seen);
+            let is_right = ended == Some(FailureKind::Gone) || !is_kept || database.is_gone.get();
+            ensure!(
+                is_right,
+                "the cursor {since} is called lost, but its state was acknowledged"
+            );
         }
         Ok(())
     }
@@ -172,7 +186,12 @@ impl Client<'_> {
             ApiError::Nobody | ApiError::Silence => Ok(None),
             ApiError::Failed(kind, text) => {
                 // A node that lags may not know the database yet, or may lack a table of the query.
-                let usual = [FailureKind::Gone, FailureKind::NoDatabase, FailureKind::Sql];
+                let usual = [
+                    FailureKind::Gone,
+                    FailureKind::LostCursor,
+                    FailureKind::NoDatabase,
+                    FailureKind::Sql,
+                ];
                 let is_explained = kind.retryable()
                     || usual.contains(&kind)
                     || is_disk_fault(&text)
@@ -189,7 +208,8 @@ impl Client<'_> {
         }
     }
 
-    /// Waits until the client knows the state of a bookmark. Returns nothing if the client has given the database up first.
+    /// Waits until the client knows the state of a bookmark. Returns nothing if the client has given the database up first, or
+    /// if a recovery has lost the state.
     async fn await_state(
         &self,
         database: &Database,
@@ -201,6 +221,14 @@ impl Client<'_> {
                 return Ok(None);
             }
             sleep(POLL_INTERVAL).await;
+        }
+        // A voter whose cell was replaced may stream a write that it has not acknowledged, and that the new cell lacks.
+        let next = database
+            .states_from(bookmark.claimed().seq.0)
+            .into_iter()
+            .next();
+        if next.is_some_and(|it| it.bookmark.claimed().epoch > bookmark.claimed().epoch) {
+            return Ok(None);
         }
         database
             .state_at(bookmark)

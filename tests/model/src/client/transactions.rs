@@ -72,7 +72,7 @@ impl Client<'_> {
             if is_protected
                 && found
                     .as_ref()
-                    .is_err_and(|text| text.contains("check_drops"))
+                    .is_err_and(|text| text.contains("drop protection"))
             {
                 return self.roll_back(stream).await;
             }

@@ -39,6 +39,9 @@ struct Args {
     /// Give the voters backups, which that workload restores
     #[arg(long, requires = "model")]
     backups: bool,
+    /// Limit that workload to these operations and faults, by the names in its report
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "model")]
+    only: Vec<String>,
     /// Simulate several cells, with moves, copies on demand and parents
     #[arg(long)]
     cells: bool,
@@ -129,6 +132,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         cut_holder: args.cut_holder,
         model: args.model,
         backups: args.backups,
+        only: args.only.clone(),
     };
     tidemark_host::run_blocking_work_in_place();
     tidemark_engine::seed_randomness(seed.to_le_bytes()[0].into());
@@ -168,6 +172,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(["--once", "--seed", &seed.to_string()]);
         command.args(args.model.then_some("--model"));
         command.args(args.backups.then_some("--backups"));
+        command.args(args.only.iter().map(|name| format!("--only={name}")));
         command.args(args.cells.then_some("--cells"));
         command.args(args.changes.then_some("--changes"));
         command.args(args.keys.then_some("--keys"));

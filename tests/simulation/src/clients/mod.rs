@@ -131,8 +131,13 @@ impl Workload {
     }
 
     /// Runs the workload of the model instead, which injects the faults itself.
-    pub(crate) async fn run_model(&self, cluster: &dyn Cluster, work: Duration) -> Report {
-        let (report, mut verdict) = tidemark_model::run(cluster, self.seed, work).await;
+    pub(crate) async fn run_model(
+        &self,
+        cluster: &dyn Cluster,
+        work: Duration,
+        only: &[String],
+    ) -> Report {
+        let (report, mut verdict) = tidemark_model::run(cluster, self.seed, work, only).await;
         if verdict.is_ok() && self.layout.cells > 1 {
             verdict = self.wait_for_rest().await;
         }

@@ -1,6 +1,7 @@
 //! Short simulations. The test `simulation` has the longer ones.
 
 mod half_broken;
+mod model;
 mod program;
 mod reads;
 

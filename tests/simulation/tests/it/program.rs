@@ -15,3 +15,11 @@ pub(crate) fn sim(args: &[&str]) -> (bool, String) {
 fn print_all(text: &str) {
     println!("{text}");
 }
+
+/// Breaks the links of one voter halfway. The seed has three voters and two replicas.
+#[track_caller]
+pub(crate) fn check_link_fault(fault: &str, victim: &str) {
+    let args = format!("--once --seed 1009 --link-fault {fault} --victim {victim}");
+    let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
+    assert!(succeeded, "{text}");
+}

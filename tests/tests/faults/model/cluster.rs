@@ -98,6 +98,13 @@ impl Cluster for RealCluster {
         self.faults.iter().map(|it| it.name()).collect()
     }
 
+    fn may_hit(&self, fault: &str, node: usize) -> bool {
+        let votes_outside_home = self.nodes.borrow()[node]
+            .voter
+            .is_some_and(|(_, cell)| cell > 0);
+        fault != Kind::ReplaceCell.name() || votes_outside_home
+    }
+
     fn begin<'a>(&'a self, fault: &'a str, node: usize) -> LocalBoxFuture<'a, bool> {
         let kind = self.faults.iter().find(|it| it.name() == fault);
         let kind = *kind.expect("the workload names only known faults");

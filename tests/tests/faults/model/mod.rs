@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `TIDEMARK_ROUNDS` | The number of runs. Each has the seed after that of the last one. |
 //! | `TIDEMARK_OLD_PROGRAM` | All nodes begin on this program, and are upgraded in the first half of the run. |
+//! | `TIDEMARK_ONLY` | The operations and faults to which the runs are limited, separated by commas. |
 //! | `TIDEMARK_BREAK` | The sabotage points to set in all nodes, separated by commas. The test should then fail. |
 
 mod backups;
@@ -45,8 +46,10 @@ async fn run(seed: Seed) -> Report {
     let files = processes.cells.keep_files(true).to_owned();
     let work = WORK * if processes.upgrade.is_over() { 1 } else { 2 };
     let cluster = RealCluster::new(processes, &shape);
+    let only = std::env::var("TIDEMARK_ONLY").unwrap_or_default();
+    let only = Vec::from_iter(only.split_terminator(',').map(str::to_owned));
     let (report, verdict) = tokio::select! {
-        outcome = tidemark_model::run(&cluster, number, work) => outcome,
+        outcome = tidemark_model::run(&cluster, number, work, &only) => outcome,
         failure = cluster.supervise() => (Report::default(), Err(failure)),
     };
     let mut processes = cluster.into_processes();
