@@ -12,6 +12,7 @@ use super::client_state::NO_OP;
 use super::errors::{error_with_code, failure, nul_byte_error, own_error};
 use super::request_texts::Text;
 use super::run::{Run, WRONG_PARAM_COUNT};
+use super::schema::SchemaChange;
 use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
@@ -248,6 +249,12 @@ impl Sql {
         }
         if was_open && connection.is_autocommit() {
             compiled = compiled.and(Err(Code(Code::IOERR)));
+        }
+        // SQLite raises its estimate of a table's rows already while it compiles a CREATE INDEX, which may never run.
+        let may_run =
+            run.options.access == Access::Write && !head.is_explained && !run.describe_only;
+        if head.verb == Verb::Define && facts.schema && !(may_run && compiled.is_ok()) {
+            self.schema_change = SchemaChange::Outdated;
         }
         self.has_savepoints |= facts.savepoint;
         self.has_new_savepoint |= facts.savepoint;

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | The writer's transaction is refused or discarded. Another node's is applied or replayed. A past state is restored. | The checksum is no longer the connection's, so it is closed: `owner/connection.rs`. |
 //! | The writer rolls back a statement that may have changed the schema, or returns to a savepoint after one. | [`SchemaChange`] |
+//! | A definition is compiled and does not run, as when a reader tries it. No page changes, but SQLite's estimates may. | [`SchemaChange`] |
 //! | A reader takes a later snapshot, or goes from a branch view to the files. | The pages of the schema differ: `read/schema_pages.rs`. FTS5 notices new options by a counter of its own. |
 //! | A restore takes that counter back. | The restore raises the schema version: `owner/restore.rs`. |
 //! | A shared connection goes to another database. | Its pool is chosen by the schema's content: `state/connection_pool.rs`. |
@@ -34,7 +35,8 @@ pub(super) enum SchemaChange {
     None,
     /// The schema is right only if this transaction commits.
     Uncommitted,
-    /// The schema must be loaded anew even if this transaction commits, because it has returned to a savepoint or changed statistics.
+    /// The schema must be loaded anew even if this transaction commits, because it has returned to a savepoint, changed statistics,
+    /// or compiled a definition without running it.
     /// SQLite keeps its verdict that an index is of little use when it loads new statistics.
     Outdated,
 }
