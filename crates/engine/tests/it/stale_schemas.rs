@@ -277,6 +277,22 @@ fn readers_plan_with_the_statistics_of_their_snapshot() {
     assert!(rows_read(&node) < 10);
 }
 
+/// SQLite assumes that a table with a new index has at least 1,000 rows.
+#[test]
+fn an_index_that_is_only_compiled_changes_no_estimate() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t (a); INSERT INTO t VALUES (1), (2); ANALYZE");
+    let (plan, create) = (
+        "EXPLAIN QUERY PLAN SELECT * FROM t",
+        "CREATE INDEX i ON t (a)",
+    );
+    let before = node.rows(plan);
+    node.try_read(&[statement(create)]).unwrap_err();
+    assert_eq!(node.rows(plan), before);
+    node.execute(&format!("EXPLAIN {create}"));
+    assert_eq!(node.execute(plan).1.statements[0].rows, before);
+}
+
 #[test]
 fn the_writer_forgets_statistics_that_were_never_committed() {
     for loss in LOSSES {
@@ -307,6 +323,16 @@ fn the_writer_forgets_a_format_version_of_fts5_that_was_never_committed() {
         let version = node.read("SELECT v FROM f_config WHERE k = 'version'").1;
         assert_eq!(version.integer(), 5, "{loss:?}");
     }
+}
+
+#[test]
+fn readers_learn_that_the_first_secure_delete_has_raised_the_format_version() {
+    let mut node = Node::new();
+    node.commit("CREATE VIRTUAL TABLE f USING fts5(x); INSERT INTO f VALUES ('a'), ('b')");
+    node.commit("INSERT INTO f VALUES ('c'); INSERT INTO f (f, rank) VALUES ('secure-delete', 1)");
+    node.read("SELECT * FROM f('a')");
+    node.commit("DELETE FROM f WHERE rowid = 3");
+    node.assert_intact("after a secure delete");
 }
 
 #[test]
