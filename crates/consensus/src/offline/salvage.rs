@@ -27,7 +27,7 @@ use crate::entry::Proposal;
 use crate::log::synced::SyncedFile;
 use crate::log::{ENTRY_FRAME_BYTES, LogState, Record, segment, synced};
 use crate::state_machine::applied::Applied;
-use crate::{Command, Manifest, ManifestFile};
+use crate::{Command, LogIndex, Manifest, ManifestFile};
 
 /// Fewer bytes than this cannot hold a transaction.
 pub(crate) const TRANSACTION_BYTES_MIN: u64 = (ENTRY_FRAME_BYTES + delta::HEADER_BYTES) as u64;
@@ -134,7 +134,13 @@ impl SalvagedLog {
         self.voters = applied.membership.membership().voter_ids().count();
         let own = self.ok_or_report(&directory.join(MANIFEST), ManifestFile::load(directory));
         let own = own.map(|(_, manifest)| manifest);
-        let manifests = own.into_iter().chain(Manifest::decode(&applied.manifest));
+        // A manifest names the last command. It also holds for the blank and membership entries after that, which may be purged.
+        let last = applied.last.map(|id| LogIndex(id.index));
+        let as_of_last = Manifest::decode(&applied.manifest).map(|mut manifest| {
+            manifest.index = manifest.index.max(last);
+            manifest
+        });
+        let manifests = own.into_iter().chain(as_of_last);
         self.manifest = manifests.max_by_key(|manifest| manifest.index);
     }
 

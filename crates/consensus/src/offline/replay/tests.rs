@@ -15,7 +15,9 @@ use crate::entry::chunk::split;
 use crate::log::synced::SyncedFile;
 use crate::log::{LogState, Record, Salt, segment};
 use crate::offline::log_check::check_log;
+use crate::state_machine::applied::Applied;
 use crate::testing::transaction;
+use crate::types::{CommittedLeaderId, LogId};
 
 fn entry(term: u64, index: u64, proposal: Proposal) -> Record {
     let payload = StoredPayload(EntryPayload::Normal(proposal));
@@ -72,6 +74,21 @@ fn lone_log_is_replayed_to_its_end_but_for_what_the_fence_refuses() {
     let committed = Record::Committed(StoredLogId { term: 1, index: 1 });
     let lone = voter(&[write(1, 1, 1), committed, write(1, 2, 7), write(1, 3, 2)]);
     assert_eq!(replayed(&[&lone]), [(1, 1), (2, 1)]);
+}
+
+/// An erasure right after an election purges the leader's blank entry, which no manifest counts.
+#[test]
+fn purged_entries_without_a_command_are_no_gap() {
+    let lone = voter(&[write(1, 3, 1)]);
+    assert_eq!(replay(&[&lone]).gaps.len(), 1);
+    let applied = Applied {
+        last: Some(LogId::new(CommittedLeaderId::new(1), 2)),
+        manifest: std::fs::read(lone.path().join("chain")).unwrap().into(),
+        ..Applied::default()
+    };
+    applied.write(&lone.path().join("applied")).unwrap();
+    assert_eq!(replay(&[&lone]).gaps, [""; 0]);
+    assert_eq!(replayed(&[&lone]), [(1, 1)]);
 }
 
 #[test]
