@@ -46,6 +46,8 @@ pub(crate) struct Client<'a> {
     is_busy: bool,
     /// The node at which this client sends half of its requests.
     home: usize,
+    /// Whether this client has ever suspended a database.
+    has_suspended: Cell<bool>,
     /// The token for SQL.
     tenant: String,
     catalogue: Catalogue,
@@ -56,8 +58,7 @@ pub(crate) struct Client<'a> {
     /// The fault that waits for the present action, and the number of requests that it lets pass.
     trigger: RefCell<Option<Trigger>>,
     requests_before_fault: Cell<usize>,
-    /// Whether the next request meets a fault, and waits long enough to outlast it.
-    is_aimed_at: Cell<bool>,
+
     /// Recent requests that have taken effect.
     done: RefCell<Vec<Done>>,
     /// The tokens that this client has revoked, with their identifiers.
@@ -91,6 +92,7 @@ impl<'a> Client<'a> {
             },
             is_busy: number == 1 + Random::new(shared_schema).below(4),
             home: random.below(run.cluster.nodes().len()),
+            has_suspended: Cell::default(),
             tenant: crate::credentials::tenant(&format!("client-{number}")),
             random,
             catalogue: Catalogue::default(),
@@ -98,7 +100,7 @@ impl<'a> Client<'a> {
             wish: RefCell::default(),
             trigger: RefCell::default(),
             requests_before_fault: Cell::default(),
-            is_aimed_at: Cell::default(),
+
             done: RefCell::default(),
             revoked: RefCell::default(),
         }

@@ -193,6 +193,9 @@ impl<'a> Faults<'a> {
             Action::Burst,
             Action::Migrate,
             Action::Migrate,
+            Action::Migrate,
+            Action::Edit,
+            Action::Edit,
             Action::Edit,
         ]);
         rarest.filter(|_| self.random.one_in(3)).unwrap_or(write)

@@ -92,7 +92,7 @@ impl Judge {
         let tables = tables
             .iter()
             .filter(|it| *it != "sqlite_sequence" || schema == SCHEMA);
-        let rows = tables.map(|table| format!("SELECT * FROM {table}"));
+        let rows = tables.map(|table| all_rows(table));
         for sql in [schema.to_owned(), INTEGRITY_CHECK.to_owned()]
             .into_iter()
             .chain(rows)
@@ -164,11 +164,11 @@ impl Session {
             INTEGRITY_CHECK,
             "PRAGMA foreign_key_check",
             "PRAGMA user_version",
-            "SELECT * FROM sqlite_stat1 WHERE tbl GLOB 't?' ORDER BY 1, 2",
+            "SELECT * FROM sqlite_stat1 WHERE tbl GLOB 't?' OR tbl = 's' ORDER BY 1, 2",
         ];
         let mut queries = Vec::from(whole.map(str::to_owned));
         for table in self.names(TABLES) {
-            queries.push(format!("SELECT * FROM {table}"));
+            queries.push(all_rows(&table));
             let pragmas = ["table_xinfo", "index_list", "foreign_key_list"];
             queries.extend(pragmas.map(|pragma| format!("PRAGMA {pragma}({table})")));
         }
@@ -216,6 +216,15 @@ impl fmt::Debug for Rows {
         let row = |row: &Vec<Value>| Vec::from_iter(row.iter().map(cell)).join(", ");
         let rows = Vec::from_iter(self.rows.iter().map(row)).join("; ");
         write!(f, "({}) [{rows:.2000}]", self.columns.join(", "))
+    }
+}
+
+/// Returns the query that reads a table's rows in the order in which they are stored, whatever the statistics say.
+fn all_rows(table: &str) -> String {
+    match table {
+        // This table is too large to be sent so often.
+        "s" => "SELECT count(*), sum(a * id), sum(b * id) FROM s".to_owned(),
+        _ => format!("SELECT * FROM {table} NOT INDEXED"),
     }
 }
 

@@ -277,6 +277,7 @@ impl Client<'_> {
         }
         self.change(database, &body).await?;
         if database.is_suspended() {
+            self.has_suspended.set(true);
             let write = ApiRequest::query(&database.uuid, "DELETE FROM counter WHERE false")
                 .token(&self.tenant);
             let result = self

@@ -18,7 +18,7 @@ use crate::{Violation, ensure};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How many requests are kept for a late retry.
 const DONE_MAX: usize = 20;
-/// Some requests have this deadline, so that their answer may outlast a fault.
+/// Some requests have this deadline, most often those to the victim of a fault, so that their answer may outlast a fault.
 const LONG_DEADLINE: Duration = Duration::from_secs(15);
 
 /// How a request has ended.
@@ -90,9 +90,10 @@ impl Client<'_> {
         }
     }
 
-    /// Whether a refusal comes from a node that has not yet learned that a suspension has ended.
+    /// Whether a refusal comes from a node that has not yet learned that a suspension has ended, or that the name is now
+    /// that of another database.
     pub(super) fn is_outdated(&self, text: &str) -> bool {
-        let is_over = |it: &Rc<Database>| it.was_edited.get() && !it.is_suspended();
+        let is_over = |it: &Rc<Database>| !it.is_suspended() && self.has_suspended.get();
         text.contains("is suspended") && self.current.borrow().as_ref().is_some_and(is_over)
     }
 
@@ -108,7 +109,6 @@ impl Client<'_> {
             // The fault may have stopped waiting. `go` is dropped then.
             drop(trigger.send((cell, go)));
             aimed = told.await.ok().flatten();
-            self.is_aimed_at.set(!self.random.one_in(4));
         }
         self.any_node(only.or(aimed))
     }
@@ -127,7 +127,18 @@ impl Client<'_> {
 
     /// Sends one try.
     pub(super) async fn send(&self, url: &str, request: &ApiRequest) -> Result<Answer, ApiError> {
-        let request = match self.is_aimed_at.take() || self.random.one_in(8) {
+        let victim = self
+            .run
+            .victim
+            .get()
+            .map(|it| self.run.cluster.nodes().swap_remove(it));
+        let request = match self
+            .random
+            .one_in(if victim.is_some_and(|it| it.url == url) {
+                2
+            } else {
+                8
+            }) {
             true => request.clone().within(LONG_DEADLINE),
             false => request.clone(),
         };

@@ -65,20 +65,8 @@ impl Client<'_> {
         };
         let ended = self.receive(database, request, take).await?;
         if let Some(FailureKind::Gone | FailureKind::LostCursor) = ended {
-            let seen = database
-                .mirror
-                .take()
-                .cursor()
-                .map(|it| it.bookmark.claimed());
-            let is_kept = database
-                .states_from(0)
-                .iter()
-                .any(|it| Some(it.bookmark.claimed()) == seen);
-            let is_right = ended == Some(FailureKind::Gone) || !is_kept || database.is_gone.get();
-            ensure!(
-                is_right,
-                "the cursor {since} is called lost, but its state was acknowledged"
-            );
+            let seen = database.mirror.take().cursor().map(|it| it.bookmark);
+            return check_loss(database, ended, seen);
         }
         Ok(())
     }
@@ -121,7 +109,7 @@ impl Client<'_> {
         let request = ApiRequest::get(&database.uuid, "live")
             .parameter("sql", &sql)
             .parameter("values", "exact");
-        let mut last = None;
+        let (mut last, mut seen) = (None, None);
         let take = async |message: &Value, _: &[u8]| {
             for answer in items(&message["answers"]) {
                 last = Some(match answer.get("error") {
@@ -132,6 +120,7 @@ impl Client<'_> {
             let (Some(found), Ok(bookmark)) = (&last, bookmark_in(&message["bookmark"])) else {
                 return Ok(());
             };
+            seen = Some(bookmark);
             let Some(state) = self.await_state(database, bookmark).await? else {
                 return Ok(());
             };
@@ -149,7 +138,8 @@ impl Client<'_> {
                 )
             })
         };
-        self.receive(database, request, take).await.map(drop)
+        let ended = self.receive(database, request, take).await?;
+        check_loss(database, ended, seen)
     }
 
     /// Passes the messages of a stream to `take` for some seconds. Returns the kind of the error that has ended it, if any.
@@ -189,6 +179,7 @@ impl Client<'_> {
                 let usual = [
                     FailureKind::Gone,
                     FailureKind::LostCursor,
+                    FailureKind::LostBookmark,
                     FailureKind::NoDatabase,
                     FailureKind::Sql,
                 ];
@@ -235,4 +226,25 @@ impl Client<'_> {
             .map(Some)
             .map_err(|wrong| format!("a stream of {} is wrong: {wrong}", database.name))
     }
+}
+
+/// Fails if a stream has ended because its last state is lost, although that state was acknowledged.
+fn check_loss(
+    database: &Database,
+    ended: Option<FailureKind>,
+    seen: Option<Bookmark>,
+) -> Result<(), Violation> {
+    let is_lost = matches!(
+        ended,
+        Some(FailureKind::LostCursor | FailureKind::LostBookmark)
+    );
+    let is_kept = database
+        .states_from(0)
+        .iter()
+        .any(|it| Some(it.bookmark) == seen);
+    ensure!(
+        !is_lost || !is_kept || database.is_gone.get(),
+        "a stream calls {seen:?} lost, which was acknowledged"
+    );
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tidemark_deploy::Link;
-use tidemark_tests::{Clocks, Fault, Suspension};
+use tidemark_tests::{Clocks, Fault, Point, Suspension};
 use tokio::time::sleep;
 
 use super::processes::Processes;
@@ -15,6 +15,11 @@ use crate::history::bucket::Answer;
 const LINKS_LATER: Duration = Duration::from_millis(700);
 /// Each request to a slow store takes this long.
 const STORE_DELAY: Duration = Duration::from_millis(700);
+/// The next write to the log hangs, until the node has been frozen.
+const HANGING_DISK: Point = Point::Set {
+    name: "log::before_append",
+    actions: "1*sleep(600)",
+};
 const STORE_AWAY: Answer = (503, "ServiceUnavailable", "Please try again");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +39,7 @@ pub(super) enum Kind {
     Suspend,
     /// A voter of three is killed, and one with an empty disk takes its place.
     ReplaceVoter,
-    /// The lone voter of the second cell is frozen, and the cell is recovered on another node.
+    /// The disk of the second cell's lone voter hangs. The voter is then frozen, and the cell is recovered on another node.
     ReplaceCell,
     /// The next node of the upgrade stops, and comes back with the present program.
     Upgrade,
@@ -50,7 +55,7 @@ pub(super) enum State {
     Killed,
     /// The voter is killed, and another will join instead.
     Lost,
-    /// The voter is frozen, and its cell is to be recovered.
+    /// The voter's disk hangs, and its cell is to be recovered.
     LostWithCell,
 }
 
@@ -151,7 +156,7 @@ impl Processes {
                 *state = State::Lost;
             }
             Kind::ReplaceCell => {
-                node.freeze();
+                node.set_point(&HANGING_DISK).await;
                 *state = State::LostWithCell;
             }
             Kind::Upgrade => self.stop_for_upgrade().await,
@@ -211,7 +216,7 @@ impl Processes {
             self.replace_voter(index).await;
         }
         if self.lasting.contains(&Kind::ReplaceCell) {
-            self.wake_replaced_voter().await;
+            self.wake_replaced_voter();
         }
         self.lasting.clear();
     }

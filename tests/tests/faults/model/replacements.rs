@@ -9,8 +9,8 @@ use super::faults::State;
 use super::processes::{Processes, id_of};
 use super::setup::{GENERATIONS, REGIONS};
 
-/// The voter of a replaced cell runs again for this long, so that it can answer the requests that have waited.
-const LAST_MOMENT: Duration = Duration::from_secs(1);
+/// A voter whose disk hangs takes requests for this long, before it is frozen.
+const HANGS_FOR: Duration = Duration::from_millis(150);
 
 impl Processes {
     /// Whether the other nodes have a route for one more voter at this index.
@@ -55,6 +55,8 @@ impl Processes {
         let Some(index) = self.states.iter().position(is_lost) else {
             return;
         };
+        tokio::time::sleep(HANGS_FOR).await;
+        self.node(index).freeze();
         let disk = self.node(index).data();
         let copy = disk.with_file_name("copy");
         let mut cp = Command::new("cp");
@@ -69,12 +71,9 @@ impl Processes {
         self.states[index] = State::Running;
     }
 
-    /// Lets the voter of the cell that was last replaced run for a moment, and kills it.
-    pub(super) async fn wake_replaced_voter(&mut self) {
-        let old = self.replaced.last_mut().expect("a replaced voter");
-        old.thaw();
-        tokio::time::sleep(LAST_MOMENT).await;
-        old.kill();
+    /// Lets the voter of the cell that was last replaced run again, so that it can answer the requests that have waited.
+    pub(super) fn wake_replaced_voter(&mut self) {
+        self.replaced.last_mut().expect("a replaced voter").thaw();
     }
 
     fn new_voter(&self, index: usize) -> Node {
