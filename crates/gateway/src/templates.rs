@@ -105,7 +105,12 @@ async fn place_except(
         return Ok(gateway.directory.own());
     }
     let found = gateway.directory.find(&from.template, options.deadline);
-    let template = found.await?.ok_or_else(|| no_template(&from.template))?;
+    let template = match found.await? {
+        Some(template) => template,
+        // The template may have been deleted since an earlier try. The home knows that try, and refuses any other request.
+        None if options.request.is_some() && !from.is_first_use => return Ok(CellId::HOME),
+        None => return Err(no_template(&from.template)),
+    };
     let create = from.settings(&template.entry)?;
     if let Some(mut cells) = gateway.directory.cells().filter(|_| !down.is_empty()) {
         Arc::make_mut(&mut cells)

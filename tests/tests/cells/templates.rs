@@ -174,6 +174,36 @@ async fn a_rollout_misses_no_copy_unless_that_reads_its_template_before_it_has_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_retry_of_a_copy_gets_its_first_answer_after_the_template_was_deleted() {
+    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
+    let api = cells.api(0).await;
+    cells.create("template", 0).await;
+    let body = json!({ "name": "copy", "template": "template", "cell": 1 });
+    let try_copy = async |node: &Node, id: &str| {
+        let (api, headers) = (node.api(), [("tidemark-request-id", id)]);
+        let sent = api.send(Method::POST, COPIES, &headers, body.to_string());
+        sent.await.unwrap()
+    };
+    let [id, other_id] = [(); 2].map(|()| uuid::Uuid::new_v4().to_string());
+    let first = try_copy(&cells.voters[0][0], &id).await;
+    assert_eq!(first.json["result"]["cell"], 1, "{}", first.text);
+    assert_eq!(
+        send(&api, Method::DELETE, "template", json!({}), 1)
+            .await
+            .status,
+        200
+    );
+
+    for node in cells.nodes() {
+        assert_eq!(
+            try_copy(node, &id).await.json["result"],
+            first.json["result"]
+        );
+        assert_eq!(try_copy(node, &other_id).await.status, 400);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_crash_during_a_copy_leaves_the_name_free() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.create("template", 0).await;
