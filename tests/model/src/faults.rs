@@ -113,7 +113,7 @@ impl<'a> Faults<'a> {
         };
 
         run.victim.set(Some(victim));
-        let has_begun = if random.one_in(3) {
+        let has_begun = if random.one_in(2) {
             let has_begun = self.begin(fault, victim).await;
             release();
             has_begun

@@ -256,7 +256,7 @@ impl Client<'_> {
         let limit =
             database.newest().image.used_bytes() + random.pick(&[0, 1, 3, 20]) * PAGE_SIZE as u64;
         let mut body = json!({});
-        for _ in 0..=random.below(2) {
+        for _ in 0..=random.below(4) {
             let (name, value) = match random.below(9) {
                 0 => (
                     "read_replication",
@@ -276,6 +276,7 @@ impl Client<'_> {
             body[name] = value;
         }
         self.change(database, &body).await?;
+        self.describe(database).await?;
         if database.is_suspended() {
             self.has_suspended.set(true);
             let write = ApiRequest::query(&database.uuid, "DELETE FROM counter WHERE false")

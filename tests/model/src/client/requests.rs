@@ -132,13 +132,12 @@ impl Client<'_> {
             .victim
             .get()
             .map(|it| self.run.cluster.nodes().swap_remove(it));
-        let request = match self
-            .random
-            .one_in(if victim.is_some_and(|it| it.url == url) {
-                2
-            } else {
-                8
-            }) {
+        let quarters = if victim.is_some_and(|it| it.url == url) {
+            3
+        } else {
+            1
+        };
+        let request = match self.random.below(4) < quarters {
             true => request.clone().within(LONG_DEADLINE),
             false => request.clone(),
         };
