@@ -463,7 +463,7 @@ async fn the_request_id_of_a_restore_is_refused_for_sql_and_for_an_import() {
             ("tidemark-request-id", &id),
         ];
         let sent = api.send(Method::POST, &path, &headers, body.to_string());
-        sent.await.unwrap()
+        sent.await.expect("an answer")
     };
     let restore = format!("shop/time_travel/restore?bookmark={}", past.bookmark());
     assert_eq!(post(Api::path(&restore), json!({})).await.status, 200);
