@@ -46,6 +46,8 @@ CachedRead,
         Preview,
         Compare,
         Restore,
+        /// A restore that happens only if a given state is still the newest.
+        RestoreIf,
         Create,
         /// Creates a database from a template.
         Copy,
@@ -92,7 +94,8 @@ pub fn action_of(operation: &Operation) -> Action {
         Operation::History(..) => Action::History,
         Operation::Preview(..) => Action::Preview,
         Operation::Compare(..) => Action::Compare,
-        Operation::Restore(..) => Action::Restore,
+        Operation::Restore(_, _, None) => Action::Restore,
+        Operation::Restore(_, _, Some(_)) => Action::RestoreIf,
         Operation::Undelete(..) => Action::Undelete,
         Operation::Branch(..) => Action::Branch,
         Operation::Match(..) => Action::List,

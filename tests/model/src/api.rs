@@ -123,9 +123,7 @@ impl Api {
             });
         }
         let body = body.collect().await.map_err(|_| ApiError::Silence)?;
-        Err(Self::classify(head, body.to_bytes(), true)
-            .err()
-            .expect("no success"))
+        Err(Self::classify(head, body.to_bytes(), true).expect_err("no success"))
     }
 
     fn classify(

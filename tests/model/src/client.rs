@@ -173,6 +173,7 @@ impl<'a> Client<'a> {
             Action::Migrate,
             Action::Release,
             Action::Restore,
+            Action::RestoreIf,
             Action::Inspect,
         ]
         .contains(&action);
@@ -234,6 +235,7 @@ impl<'a> Client<'a> {
             Action::Preview => Box::pin(self.preview(database)),
             Action::Compare => Box::pin(self.compare_states(database)),
             Action::Restore => Box::pin(self.restore(database)),
+            Action::RestoreIf => Box::pin(self.restore_if(database)),
             Action::Create => Box::pin(self.create()),
             Action::Copy => Box::pin(self.copy(database)),
             Action::FirstUse => Box::pin(self.create_by_first_use(database)),

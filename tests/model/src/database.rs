@@ -52,7 +52,8 @@ pub(crate) enum Work {
     Sql(Option<&'static str>, Vec<String>),
     /// A named statement, with its argument.
     Call(&'static str, u64),
-    Restore(Rc<State>),
+    /// A restore to the first state. If there is a second, that must still be the newest.
+    Restore(Rc<State>, Option<Rc<State>>),
 }
 
 /// A transaction whose outcome is known.
@@ -191,7 +192,16 @@ impl Database {
         let Outcome { work, reply, .. } = outcome;
         let session = judge.open(&state.image);
         let (statements, expected, image) = match work {
-            Work::Restore(past) => return Ok(past.image.clone()),
+            Work::Restore(past, seen) => {
+                let is_due = seen.as_ref().is_none_or(|it| it.seq() == state.seq());
+                ensure!(
+                    reply.result.is_ok() == is_due,
+                    "{work} in state {} gives {:?}",
+                    state.seq(),
+                    reply.result
+                );
+                return Ok(if is_due { past } else { state }.image.clone());
+            }
             Work::Sql(setting, statements) => {
                 session.run_script(setting.unwrap_or_default())?;
                 (
@@ -231,7 +241,8 @@ impl Database {
             // A setting of one client must not damage the database for the others.
             if matches!(work, Work::Sql(Some(_), _)) {
                 let checked = judge.open(&image).run(INTEGRITY_CHECK);
-                compare(INTEGRITY_CHECK, checked.clone(), checked)
+                checked
+                    .and_then(|rows| compare(INTEGRITY_CHECK, Ok(rows.clone()), Ok(rows)))
                     .map_err(|wrong| format!("after {work}, {wrong}"))?;
             }
         }
@@ -286,7 +297,13 @@ impl fmt::Display for Work {
                 write!(f, "`{}`", Vec::from_iter(all).join("; ").replace('\n', " "))
             }
             Self::Call(name, argument) => write!(f, "the call {name}({argument})"),
-            Self::Restore(past) => write!(f, "the restore to state {}", past.seq()),
+            Self::Restore(past, None) => write!(f, "the restore to state {}", past.seq()),
+            Self::Restore(past, Some(seen)) => write!(
+                f,
+                "the restore to state {} if {} is the newest",
+                past.seq(),
+                seen.seq()
+            ),
         }
     }
 }

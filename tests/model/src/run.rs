@@ -53,7 +53,8 @@ pub async fn run(
         return (
             Report::default(),
             Err(format!(
-                "{unknown} is no operation, and no fault of this cluster"
+                "{unknown} is no operation, and no fault of this cluster; choose among {:?}",
+                &operations() | &known.iter().cloned().collect()
             )),
         );
     }

@@ -174,6 +174,12 @@ impl ApiRequest {
         )
     }
 
+    pub(crate) fn restore_if(database: &str, bookmark: &str, newest: &str) -> Self {
+        Self::post_to(database, "time_travel/restore_if", Value::Null)
+            .parameter("bookmark", bookmark)
+            .parameter("if_bookmark", newest)
+    }
+
     pub fn restore_to_time(database: &str, time_ms: u64) -> Self {
         Self::post(
             format!("{DATABASES}/{database}/time_travel/restore?timestamp={time_ms}"),

@@ -36,7 +36,9 @@ impl Client<'_> {
     ) -> Result<(), Violation> {
         let result = self.check_copy(database, only, "integrity_check").await?;
         ensure!(
-            result.as_ref().is_none_or(|it| it["outcome"] != "corrupt"),
+            result
+                .as_ref()
+                .is_none_or(|it| it["outcome"] == "sound" || it["outcome"] == "incomplete"),
             "a copy is corrupt: {}",
             json!(result)
         );

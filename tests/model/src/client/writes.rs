@@ -42,6 +42,14 @@ pub(super) enum Way {
     Own,
 }
 
+/// Whether a request is the first under its id, and what the client does when a try is in doubt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    First,
+    FirstAndGivesUp,
+    Later,
+}
+
 impl<'a> Client<'a> {
     pub(super) async fn write(&self, database: &Rc<Database>) -> Result<(), Violation> {
         let entrance = self.random.pick(&self.plan.entrances);
@@ -111,8 +119,21 @@ impl<'a> Client<'a> {
     }
 
     pub(super) async fn restore(&self, database: &Rc<Database>) -> Result<(), Violation> {
-        self.write_alone(database, Way::Own, Work::Restore(self.past_state(database)))
-            .await
+        self.write_alone(
+            database,
+            Way::Own,
+            Work::Restore(self.past_state(database), None),
+        )
+        .await
+    }
+
+    /// Restores on the condition that some state is the newest, which it often is not.
+    pub(super) async fn restore_if(&self, database: &Rc<Database>) -> Result<(), Violation> {
+        let seen = self
+            .random
+            .pick(&[database.newest(), self.past_state(database)]);
+        let work = Work::Restore(self.past_state(database), Some(seen));
+        self.write_alone(database, Way::Own, work).await
     }
 
     /// Sends several writes and reads at nearly the same time. Each write changes something, so that its bookmark gives its place.
@@ -126,7 +147,7 @@ impl<'a> Client<'a> {
                 {
                     (
                         Way::Own,
-                        (Work::Restore(self.past_state(database)), Vec::new()),
+                        (Work::Restore(self.past_state(database), None), Vec::new()),
                     )
                 }
                 1 if self.has_app(database) => (
@@ -226,8 +247,12 @@ impl<'a> Client<'a> {
         work: Work,
     ) -> Result<Vec<Outcome>, Violation> {
         let (id, before) = (self.random.request_id(), database.newest().seq());
-        let gives_up = self.random.one_in(2);
-        let (outcome, was_in_doubt) = self.send_write(database, way, &work, id, gives_up).await?;
+        let turn = if self.random.one_in(2) {
+            Turn::FirstAndGivesUp
+        } else {
+            Turn::First
+        };
+        let (outcome, was_in_doubt) = self.send_write(database, way, &work, id, turn).await?;
         let has_written = |it: &Outcome| {
             it.may_write
                 && it
@@ -251,7 +276,7 @@ impl<'a> Client<'a> {
             ),
         };
         let (fence, _) = self
-            .send_write(database, other_way, &fence, id, false)
+            .send_write(database, other_way, &fence, id, Turn::Later)
             .await?;
         let is_fence =
             |results: &Vec<Rows>| results.last().is_some_and(|it| it.columns == ["fence"]);
@@ -259,19 +284,21 @@ impl<'a> Client<'a> {
             Some(fence) => Ok(outcome.into_iter().chain([fence]).collect()),
             // The earlier try has come first, and its answer is remembered.
             None => Ok(Vec::from_iter(
-                self.send_write(database, way, &work, id, false).await?.0,
+                self.send_write(database, way, &work, id, Turn::Later)
+                    .await?
+                    .0,
             )),
         }
     }
 
-    /// Settles one request. Returns its outcome, unless the history has a gap or the client `gives_up`, and whether a try was in doubt.
+    /// Settles one request. Returns its outcome, unless the history has a gap or the client gives up, and whether a try was in doubt.
     async fn send_write(
         &self,
         database: &Rc<Database>,
         way: Way,
         work: &Work,
         id: RequestId,
-        gives_up: bool,
+        turn: Turn,
     ) -> Result<(Option<Outcome>, bool), Violation> {
         let (address, token) = (self.address(database), self.token_for(database));
         let (label, request) = match (work, way) {
@@ -295,7 +322,14 @@ impl<'a> Client<'a> {
                     ApiRequest::post(path, arguments).token(&user()),
                 )
             }
-            (Work::Restore(past), _) => (
+            (Work::Restore(past, Some(seen)), _) => {
+                let [past, seen] = [past, seen].map(|it| it.bookmark.to_string());
+                (
+                    "the owner".to_owned(),
+                    ApiRequest::restore_if(address, &past, &seen).token(OWNER),
+                )
+            }
+            (Work::Restore(past, None), _) => (
                 "the owner".to_owned(),
                 ApiRequest::restore(address, &past.bookmark.to_string()).token(OWNER),
             ),
@@ -314,7 +348,7 @@ impl<'a> Client<'a> {
             let answer = self.send(url, &request).await?;
             self.learn_cell(database, &answer);
             match (work, way) {
-                (Work::Restore(_), _) => restored(&answer),
+                (Work::Restore(..), _) => restored(&answer),
                 (_, Way::By(entrance)) => Ok((entrance.reply(&answer)?, true)),
                 (_, Way::Import | Way::Own) => Ok((
                     Reply::new(&answer, rows(&answer.json).map(|it| vec![it]))?,
@@ -323,7 +357,7 @@ impl<'a> Client<'a> {
             }
         };
         let attempt = async |url: &str| match attempt(url).await {
-            Err(error) if gives_up && error.is_in_doubt() => Ok(None),
+            Err(error) if turn == Turn::FirstAndGivesUp && error.is_in_doubt() => Ok(None),
             other => other.map(Some),
         };
         let Settled {
@@ -336,7 +370,13 @@ impl<'a> Client<'a> {
                 self.note("  the outcome is unknown, and the client gives up");
                 return Ok((None, true));
             }
-            Err(refusal) if matches!(work, Work::Restore(_)) => {
+            Err(refusal)
+                if refusal.kind == FailureKind::BadRequest
+                    && refusal.text.contains("if_bookmark is not the newest") =>
+            {
+                (Reply::failed(refusal.text), false)
+            }
+            Err(refusal) if matches!(work, Work::Restore(..)) => {
                 self.check_gap(refusal)?;
                 return Ok((None, was_in_doubt));
             }
@@ -349,7 +389,7 @@ impl<'a> Client<'a> {
             Err(refusal) => return Err(refusal.into()),
         };
         // A retry gets empty results if the first answer was not kept.
-        if let (true, Ok(results)) = (was_in_doubt || !gives_up, &mut reply.result)
+        if let (true, Ok(results)) = (was_in_doubt || turn == Turn::Later, &mut reply.result)
             && results.iter().all(|it| *it == Rows::default())
         {
             results.clear();

@@ -34,7 +34,7 @@ struct Args {
     once: bool,
 
     /// Run the workload in which every operation meets every fault; the seed adds some of the flags below
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["forgetful", "failovers", "link_fault", "cut_holder"])]
     model: bool,
     /// Give the voters backups, which that workload restores
     #[arg(long, requires = "model")]
@@ -64,7 +64,7 @@ struct Args {
     #[arg(long)]
     keep_going: bool,
 
-    /// Break every node at this point of the product
+    /// Break every node at this point of the product; `git grep '"sabotage::' crates` lists the points
     #[arg(long = "break", value_name = "POINT")]
     broken: Vec<String>,
 

@@ -39,7 +39,7 @@ const MISDATED: &[&str] = &["claims too much"];
 
 #[test]
 fn a_writer_that_keeps_the_schema_of_a_lost_migration_is_found() {
-    check_found("writer_schema", "Migrate,Rows,Isolation", CORRUPT);
+    check_found("writer_schema", "Migrate,Indexes,Isolation", CORRUPT);
 }
 
 #[test]
