@@ -8,7 +8,7 @@ use tidemark_gateway::metrics::Route;
 use tidemark_gateway::templates::{ensure_at_leader, place};
 use tidemark_protocol::Operation;
 use tidemark_protocol::d1::CreateBody;
-use tidemark_protocol::template::FromTemplate;
+use tidemark_protocol::template::{FromTemplate, no_template};
 use tidemark_router::forwarder::Effect;
 
 use crate::api::Shared;
@@ -26,8 +26,17 @@ pub(crate) async fn create(gateway: Shared, request: Request) -> Response {
         let (gateway, wanted) = (&*gateway, asked.cell);
         let (plain, from) = (&asked.clone().validate()?, &FromTemplate::new(asked)?);
         let cell = place(gateway, caller, &head, from, wanted, &options).await?;
-        let work = |options| async move {
-            check_own_cell(gateway, plain, wanted)?;
+        let work = |options: RequestOptions| async move {
+            if let Err(misplaced) = check_own_cell(gateway, plain, wanted) {
+                // If the template is missing, the request has come to the home only in case it is a retry.
+                let (directory, template) = (&gateway.directory, &from.template);
+                let is_missing = directory.has_cells()
+                    && directory.find(template, options.deadline).await?.is_none();
+                return Err(match is_missing {
+                    true => no_template(template),
+                    false => misplaced,
+                });
+            }
             let create = Operation::CreateFrom(from.clone());
             caller.change(create, &options).await.map(info_response)
         };

@@ -199,7 +199,8 @@ async fn the_retry_of_a_copy_gets_its_first_answer_after_the_template_was_delete
             try_copy(node, &id).await.json["result"],
             first.json["result"]
         );
-        assert_eq!(try_copy(node, &other_id).await.status, 400);
+        let refused = try_copy(node, &other_id).await;
+        assert_eq!(refused.status, 400, "{}", refused.text);
     }
 }
 
