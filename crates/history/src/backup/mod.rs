@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::task::spawn_blocking;
+use tidemark_host::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 pub use self::address::check_url;

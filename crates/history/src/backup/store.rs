@@ -56,8 +56,6 @@ pub struct BackupStore {
     pub(super) uploads: Arc<UploadQuirks>,
     /// Listings leave out the batches whose names sort before this one.
     pub(super) first_batch: String,
-    /// Whether the store is a simulation's. It then encrypts and decrypts in the caller's task, because a real thread would not replay.
-    pub(super) is_simulated: bool,
 }
 
 /// Two handles are equal if they reach the same objects through the same client.
@@ -200,7 +198,6 @@ impl BackupStore {
             mistake: None,
             uploads: Arc::default(),
             first_batch: String::new(),
-            is_simulated: false,
             client,
             root: prefix.clone(),
             name: prefix.filename().unwrap_or_default().to_owned(),
@@ -218,7 +215,6 @@ impl BackupStore {
     ) -> Result<Self, String> {
         Ok(Self {
             keys: keys.map(EncryptionKeys::parse).transpose()?,
-            is_simulated: true,
             ..Self::of(client, prefix)
         })
     }
@@ -240,7 +236,6 @@ impl BackupStore {
             mistake: self.mistake.clone(),
             uploads: Arc::clone(&self.uploads),
             first_batch: self.first_batch.clone(),
-            is_simulated: self.is_simulated,
         }
     }
 
@@ -440,9 +435,8 @@ impl BackupStore {
                 let name = format!("{name}.{}", keys.name());
                 let (keys, full, plain) =
                     (keys.clone(), self.associated_data(&name), content.clone());
-                let encrypted = self
-                    .run_cipher("encrypt", &name, move || keys.encrypt(&full, &plain))
-                    .await?;
+                let encrypted =
+                    blocking("encrypt", &name, move || keys.encrypt(&full, &plain)).await?;
                 (name, encrypted)
             }
             None => (name.to_owned(), content.clone()),
@@ -497,24 +491,11 @@ impl BackupStore {
             return Err(self.missing_key_error(&[key]));
         };
         let (key, full) = (key.to_owned(), self.associated_data(name));
-        let opened = self.run_cipher("decrypt", name, move || keys.decrypt(&key, &full, content));
+        let opened = blocking("decrypt", name, move || keys.decrypt(&key, &full, content));
         opened.await?.map_err(|reason| BackupError::Damaged {
             name: name.to_owned(),
             reason,
         })
-    }
-
-    /// Runs the encryption or decryption of an object, on a blocking thread unless the store is simulated.
-    async fn run_cipher<T: Send + 'static>(
-        &self,
-        doing: &'static str,
-        name: &str,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, BackupError> {
-        match self.is_simulated {
-            true => Ok(work()),
-            false => blocking(doing, name, work).await,
-        }
     }
 
     /// Returns the object's name prefixed with the backup's name, for use as associated data in encryption.
