@@ -98,6 +98,7 @@ impl CatalogueView {
         database: &Arc<Database>,
     ) -> Result<Result<u64, ReadError>, Failure> {
         let control = || Control::until(Instant::now() + COUNT_TIMEOUT);
+        // Counting runs no step of SQLite, so any step limit only makes it refuse a large schema.
         let counted = database.table_count(&Control {
             steps_max: Some(0),
             ..control()
