@@ -214,6 +214,11 @@ pub fn reword(failure: Failure) -> Failure {
     if !failure.message.starts_with(taken) {
         return failure;
     }
+    already_answered()
+}
+
+/// Returns the error for a request whose id has a stored answer. The gateway then replays that answer, if the request is a retry.
+pub fn already_answered() -> Failure {
     let text = "an earlier request with this request id has taken effect, so this one did not run: \
                 give each new request a new id";
     Failure::bad_request(text)

@@ -140,8 +140,12 @@ impl Leader<'_> {
                 revocation = Some(self.shipper.leases.revoke(database, self.term).await);
             }
             let write = Box::pin(self.write_if_owned((database, uuid), statements, request));
-            self.change_catalogue(revocation, write).await?;
+            let written = self.change_catalogue(revocation, write).await?;
             self.cluster.wait_for_outbox().await;
+            // Another try has overtaken this one, so `info` may describe an edit that has not happened.
+            if written.repeated {
+                return Err(answers::already_answered());
+            }
         }
         Ok(info)
     }

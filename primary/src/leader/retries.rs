@@ -23,6 +23,21 @@ impl Leader<'_> {
         })
     }
 
+    /// Refuses an operation whose request id has a stored answer.
+    ///
+    /// The gateway has looked for that answer too, but perhaps before this voter had applied the entries of earlier terms.
+    pub(crate) async fn check_not_answered(
+        &self,
+        request: Option<RequestId>,
+    ) -> Result<(), Failure> {
+        match request {
+            Some(request) if self.cluster.first_answer(request).await?.is_some() => {
+                Err(answers::already_answered())
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Refuses a write whose first try went to an earlier database of the same name.
     pub(crate) async fn check_not_written_before(
         &self,

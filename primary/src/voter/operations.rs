@@ -32,6 +32,14 @@ impl Admin for Primary {
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         // Clients poll these two, so the lease confirms the term for them.
         let is_polled = matches!(operation, Operation::Pull(..) | Operation::Replicas(_));
+        // A creation finds its earlier try by itself, since that may have gone to another cell.
+        let stores_answer = matches!(
+            operation,
+            Operation::Delete(_)
+                | Operation::Edit(..)
+                | Operation::Restore(..)
+                | Operation::Move(_, MoveAction::Start(_) | MoveAction::Cancel)
+        );
         let work = match self.dispatch(call, operation) {
             Work::AtAnyNode(work) => return work.await,
             Work::AtLeader(work) => work,
@@ -41,8 +49,12 @@ impl Admin for Primary {
             true => within(deadline, self.require_leader()).await??,
             false => self.confirmed_leader(deadline).await?,
         };
-        let pending = work(leader).await.for_operation();
-        let (result, _) = leader.release(pending, &call).await?;
+        let request = call.request.filter(|_| stores_answer);
+        let pending = match leader.check_not_answered(request).await {
+            Ok(()) => work(leader).await,
+            Err(failure) => Pending::unconfirmed(Err(failure)),
+        };
+        let (result, _) = leader.release(pending.for_operation(), &call).await?;
         Ok(result)
     }
 }
