@@ -278,7 +278,6 @@ impl Gateway {
         refuse: fn(&Failure) -> A,
         caller: &Caller<'_>,
         head: &Parts,
-
         // The box also keeps the nested futures within the compiler's recursion limit.
         work: Pin<Box<impl Future<Output = Result<A, Failure>>>>,
     ) -> A {
@@ -295,6 +294,9 @@ impl Gateway {
             let _token_permit =
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
             let _permit = self.admission.enter(head)?;
+            if caller.has_signed_token() && !self.health.has_caught_up() {
+                Box::pin(self.check_token_after_start(caller, head)).await?;
+            }
             if caller.template().is_some() {
                 on_first_use(self, caller, head).await?;
             }
@@ -323,6 +325,22 @@ impl Gateway {
         }
         counted.answered(status);
         response
+    }
+
+    /// Checks a signed token again once a voter that has just started has applied its log.
+    ///
+    /// The request would otherwise wait for the election, and then run with permissions from before a revocation or a suspension.
+    async fn check_token_after_start(
+        &self,
+        caller: &Caller<'_>,
+        head: &Parts,
+    ) -> Result<(), Failure> {
+        // A malformed header is refused where the request's options are read.
+        let options = RequestOptions::read_open_ended(&head.headers);
+        let limit = options.map_or(Duration::ZERO, |it| it.deadline.remaining() / 4 * 3);
+        self.health.wait_for_leader(limit).await?;
+        caller.clear_cached_rights();
+        caller.check_not_revoked()
     }
 
     /// Adds a response to the load of the request's database, if this node can resolve that database.

@@ -16,12 +16,13 @@ use tidemark_catalogue::epoch_ends::{AncestryQuery, lost_bookmark};
 use tidemark_engine::ReadError;
 use tidemark_host::Deadline;
 use tidemark_moves::past::Search;
+use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{
     Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Reads, Right,
-    Rules, Seq,
+    Rules, Seq, failure_texts,
 };
 use tidemark_replication::read::{Comparison, compare};
 use tidemark_replication::stream::Lineage;
@@ -54,10 +55,21 @@ impl Leader<'_> {
         let (mut catalogue, uuid) = (self.catalogue.require()?, request.database);
         let database = catalogue.local(uuid);
         let check_owned = |catalogue: &Catalogue| match catalogue.owned(database) {
-            Some(entry) => Ok(entry.attributes.reads),
+            Some(entry) => Ok((entry.attributes.reads, entry.attributes.restrictions.access)),
             None => Err(Failure::no_database(uuid)),
         };
-        let is_global = check_owned(&catalogue)? == Some(Reads::Global);
+        let (reads, access) = check_owned(&catalogue)?;
+        let (is_global, rights) = (reads == Some(Reads::Global), request.call.rights);
+        // The gateway may have judged the token while this voter was a follower, and had not applied the suspension yet.
+        if access != DatabaseAccess::Full
+            && rights.has(Right::Write)
+            && !rights.has(Right::Administer)
+        {
+            if access == DatabaseAccess::None {
+                return Err(failure_texts::suspended().into());
+            }
+            request.call.rights = access.limit(rights);
+        }
         self.context.burst_pacer.note_request(database);
         let handle = match self.databases.get(database) {
             Some(handle) => handle.named(Some(uuid))?,

@@ -315,6 +315,16 @@ impl Health for Primary {
         self.caught_up.load(Ordering::Relaxed)
     }
 
+    async fn wait_for_leader(&self, limit: Duration) -> Result<(), Failure> {
+        let tracker = &self.tracker;
+        tracker.wait_for_leader(limit).await;
+        match tracker.serves() || tracker.other_leader().is_some() || self.election_wait().is_zero()
+        {
+            true => Ok(()),
+            false => Err(tracker.no_leader()),
+        }
+    }
+
     fn check_lag(&self) -> Result<(), Failure> {
         if let Some(leader) = self.tracker.other_leader() {
             self.tracker.check_link_to(&leader)?;

@@ -234,6 +234,13 @@ pub trait Health: Send + Sync {
         true
     }
 
+    /// Waits until a voter that has just started serves, or knows another leader. Until then its catalogue may lack what its log has.
+    /// Returns at once if no leader is expected, and fails if one is still expected after `limit`.
+    async fn wait_for_leader(&self, limit: Duration) -> Result<(), Failure> {
+        let _ = limit;
+        Ok(())
+    }
+
     /// Fails if the node is so far behind that clients should go elsewhere. It still serves.
     fn check_lag(&self) -> Result<(), Failure> {
         Ok(())

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use reqwest::Method;
 use serde_json::json;
 use tempfile::TempDir;
+use tidemark_protocol::DatabaseId;
 use tidemark_tests::{Api, Node, Query, wait};
 
 use crate::node_program;
@@ -324,6 +325,55 @@ async fn revoked_token_opens_no_node_any_more_also_after_a_restart() {
         node.kill_and_restart().await;
         assert_eq!(refused(node).await, Some(()));
     }
+    cluster.stop().await;
+}
+
+/// The voters lose what they had applied but not synced, as in a power failure. The requests arrive before they have applied their logs again.
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_that_are_starting_accept_no_revoked_token() {
+    let mut cluster = Secured::start().await;
+    let administrator = cluster.administrator();
+    create(&cluster.nodes[0], &administrator).await;
+    let lost = cluster.token(&["--schema", "shop"]);
+    let catalogue = |node: &Node| {
+        node.database_file(&DatabaseId::CATALOGUE.to_string())
+            .with_file_name("")
+    };
+    let saved = |node: &Node| node.data().with_file_name("saved");
+    for node in &mut cluster.nodes[..3] {
+        node.stop().await;
+        let copied = Command::new("cp")
+            .arg("-R")
+            .args([catalogue(node), saved(node)])
+            .status();
+        assert!(copied.is_ok_and(|it| it.success()));
+        node.start();
+    }
+    for node in &mut cluster.nodes {
+        node.ready().await;
+    }
+    let (url, roots) = (cluster.nodes[0].url(), cluster.path("authorities.pem"));
+    let access = ["--url", &url, "--tls-ca", &roots, "--token", &administrator];
+    tidemark(&[&["token", "revoke", &lost], &access[..]].concat());
+
+    cluster.nodes[..3].iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes[..3] {
+        std::fs::remove_dir_all(catalogue(node)).expect("remove the catalogue");
+        std::fs::rename(saved(node), catalogue(node)).expect("put the saved one back");
+        node.start();
+    }
+    let refuses = async |node: &Node| {
+        let is_refused = async || {
+            let answer = sql(node, &lost, "CREATE TABLE stolen (a)")
+                .send()
+                .await
+                .ok()?;
+            assert_ne!(answer.status, 200, "{}", answer.text);
+            (answer.status == 401).then_some(())
+        };
+        wait::soon("the token is refused", is_refused).await;
+    };
+    futures_util::future::join_all(cluster.nodes[..3].iter().map(refuses)).await;
     cluster.stop().await;
 }
 

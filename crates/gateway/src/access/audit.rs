@@ -84,7 +84,7 @@ impl Principal {
         }
     }
 
-    fn token(&self) -> Option<&str> {
+    pub(super) fn token(&self) -> Option<&str> {
         match self {
             Self::Token(subject) => Some(&subject.token),
             Self::Anonymous | Self::Link | Self::Unauthenticated => None,

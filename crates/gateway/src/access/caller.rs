@@ -26,6 +26,7 @@ use tidemark_protocol::{
 use self::restrictions::CachedRights;
 pub use self::sql::Purpose;
 use super::audit::{Audit, Object, Principal};
+use super::keyring::REVOKED;
 use super::transaction_owners::Owners;
 use super::{Credential, Grants, RateLimit};
 use crate::limits::Limits;
@@ -184,6 +185,25 @@ impl Caller<'_> {
         };
         self.guard.audit.refuse(&self.who, None, failure);
         Err(failure.clone())
+    }
+
+    /// Whether the catalogue can reduce this caller's permissions.
+    pub(crate) fn has_signed_token(&self) -> bool {
+        matches!(self.permissions, Ok(Permissions::Granted(_)))
+    }
+
+    /// Fails if the signed token has been revoked since this caller was made, and records that.
+    pub(crate) fn check_not_revoked(&self) -> Result<(), Failure> {
+        if !self
+            .who
+            .token()
+            .is_some_and(|id| self.guard.node.is_revoked(id))
+        {
+            return Ok(());
+        }
+        let failure = Failure::new(FailureKind::Unauthenticated, REVOKED);
+        self.guard.audit.refuse(&self.who, None, &failure);
+        Err(failure)
     }
 
     /// Bundles the caller's permissions on a database with the deadline and the request id.

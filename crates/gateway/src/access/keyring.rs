@@ -20,6 +20,8 @@ use super::claims::{Audience, NumericDate};
 use super::query_claim::QueryGrant;
 use super::{Grants, Owner, Permissions, PresentedClaims, TokenKeys};
 
+pub(super) const REVOKED: &str = "The token was revoked";
+
 /// The cache of verified tokens is cleared when it reaches this many entries.
 const CACHED_MAX: usize = 4096;
 /// A longer token is not cached, and is verified each time.
@@ -242,7 +244,7 @@ impl SignedToken {
         } else if now_ms < self.from_ms {
             format!("The token is not valid before {}", date(self.from_ms))
         } else if self.id.as_deref().is_some_and(is_revoked) {
-            "The token was revoked".to_owned()
+            REVOKED.to_owned()
         } else {
             return Ok(());
         };

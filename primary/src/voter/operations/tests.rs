@@ -1,12 +1,14 @@
-//! No answer leaves a leader whose cell was replaced, or whose term has ended, while the request was under way.
+//! No answer leaves a leader whose cell was replaced, or whose term has ended, while the request was under way. No operation
+//! runs again under its id.
 
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 
+use tidemark_catalogue::answers::already_answered;
 use tidemark_catalogue::settings::{REPORTED, set_value};
 use tidemark_host::TempDir;
-use tidemark_protocol::attributes::Attributes;
+use tidemark_protocol::attributes::{Attributes, DatabaseAccess};
 use tidemark_protocol::difference::CompareQuery;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::embedded::PullTarget;
@@ -15,7 +17,7 @@ use tidemark_protocol::interactive::{Action, Mode, Step};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, HistoryQuery, RevokedToken};
 use tidemark_protocol::template::FromTemplate;
 use tidemark_protocol::{
-    CellId, FailureKind, Lists, LocalId, Moment, ReadContract, RequestId, Rights, Term,
+    CellId, FailureKind, Lists, LocalId, Moment, ReadContract, RequestId, Right, Rights, Sql, Term,
 };
 
 use super::*;
@@ -303,6 +305,64 @@ async fn no_query_step_or_stored_answer_leaves_a_replaced_cell() {
     assert_eq!(kind, FailureKind::Unavailable);
     let replayed = first_answer().await.err().map(|it| it.kind);
     assert_eq!(replayed, Some(FailureKind::Unknown));
+}
+
+/// The gateway passes such a retry on if it has looked for the stored answer while the voter was still applying its log.
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_of_a_restore_that_changed_nothing_undoes_no_later_write() {
+    let cell = Cell::start().await;
+    let (primary, term) = (&cell.primary, cell.leader().term);
+    let handle = primary.databases.handle(cell.orders).await.unwrap();
+    let newest = Moment::Short(write(&handle, INSERT, term).await.unwrap().into());
+    let restore = || Operation::Restore(cell.orders.uuid_if_first(), newest, None);
+    primary.perform(call_with_id(1), restore()).await.unwrap();
+    let written = write(&handle, INSERT, term).await.unwrap();
+
+    let retried = primary.perform(call_with_id(1), restore()).await;
+    assert_eq!(retried.err(), Some(already_answered()));
+    assert_eq!(handle.database().position(), Some(written));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_of_an_edit_describes_no_second_rotation() {
+    let cell = Cell::start().await;
+    let (id, first) = (cell.orders.uuid_if_first(), call_with_id(1));
+    let rotate = || EditDatabase {
+        rotates_tokens: true,
+        ..EditDatabase::default()
+    };
+    let perform = || cell.primary.perform(first, Operation::Edit(id, rotate()));
+    perform().await.unwrap();
+    assert_eq!(perform().await.err(), Some(already_answered()));
+    // This try has looked for the stored answer before the first one had committed.
+    let overtaken = cell.leader().edit(id, rotate(), first.request).await;
+    assert_eq!(overtaken.err(), Some(already_answered()));
+}
+
+/// The gateway gives a request these rights if the voter has become the leader while the request waited.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_with_rights_from_before_a_suspension_is_refused() {
+    let cell = Cell::start().await;
+    let (leader, id) = (cell.leader(), cell.orders.uuid_if_first());
+    let run = async |sql, rights| {
+        let mut request = request(cell.orders, sql);
+        request.call.rights = rights;
+        cell.primary.execute(request).await.err().map(|it| it.kind)
+    };
+    let (tenant, refused) = (Rights::from(Right::Write), Some(FailureKind::Forbidden));
+    for (access, read) in [
+        (DatabaseAccess::Read, None),
+        (DatabaseAccess::None, refused),
+    ] {
+        let suspend = EditDatabase {
+            access: Some(access),
+            ..EditDatabase::default()
+        };
+        leader.edit(id, suspend, None).await.unwrap();
+        assert_eq!(run(INSERT, tenant).await, refused);
+        assert_eq!(run("SELECT * FROM t", tenant).await, read);
+        assert_eq!(run(INSERT, Rights::ALL).await, None);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
