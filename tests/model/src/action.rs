@@ -9,12 +9,12 @@ crate::listed! {
         /// One transaction in one request.
         Write,
         /// A write that changes the schema.
-Migrate,
-/// Several writes and reads at once, and perhaps a restore.
+        Migrate,
+        /// Several writes and reads at once, and perhaps a restore.
         Burst,
         Read,
-/// A read by GET, whose answer a node keeps.
-CachedRead,
+        /// A read by GET, whose answer a node keeps.
+        CachedRead,
         /// Compares the schema, the rows and the PRAGMAs at one node.
         Inspect,
         /// An interactive transaction that commits.

@@ -138,12 +138,13 @@ impl Api {
         });
         let text = String::from_utf8_lossy(&body);
         match kind {
-            Some(FailureKind::Internal) if is_disk_fault(&text) => Err(ApiError::Silence),
+            Some(FailureKind::Internal) if is_disk_fault(&text) => {
+                Err(ApiError::Failed(FailureKind::Unknown, text.into_owned()))
+            }
             // The leader has refused a write or a branch, which may be retried when disk space is free.
-            Some(FailureKind::Sql) if is_disk_full(&text) => Err(ApiError::Failed(
-                FailureKind::Unavailable,
-                text.into_owned(),
-            )),
+            Some(FailureKind::Sql) if is_disk_full(&text) || is_disk_fault(&text) => Err(
+                ApiError::Failed(FailureKind::Unavailable, text.into_owned()),
+            ),
             Some(kind) => Err(ApiError::Failed(kind, text.into_owned())),
             None if head.status == StatusCode::OK => {
                 let json = match is_json {

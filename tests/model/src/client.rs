@@ -21,6 +21,7 @@ use self::requests::Done;
 use crate::Violation;
 use crate::action::Action;
 use crate::database::Database;
+use crate::entrance::Entrance;
 use crate::faults::Trigger;
 use crate::plan::Plan;
 use crate::random::Random;
@@ -30,7 +31,7 @@ use crate::sql::{Generator, Topic};
 /// Every client does these, besides the actions of its plan.
 const ALWAYS: [Action; 2] = [Action::Write, Action::Read];
 /// A client chooses another focus after this many steps, on average.
-const FOCUS_STEPS: usize = 40;
+const FOCUS_STEPS: usize = 70;
 
 pub(crate) struct Client<'a> {
     run: &'a Run<'a>,
@@ -58,7 +59,6 @@ pub(crate) struct Client<'a> {
     /// The fault that waits for the present action, and the number of requests that it lets pass.
     trigger: RefCell<Option<Trigger>>,
     requests_before_fault: Cell<usize>,
-
     /// Recent requests that have taken effect.
     done: RefCell<Vec<Done>>,
     /// The tokens that this client has revoked, with their identifiers.
@@ -100,7 +100,6 @@ impl<'a> Client<'a> {
             wish: RefCell::default(),
             trigger: RefCell::default(),
             requests_before_fault: Cell::default(),
-
             done: RefCell::default(),
             revoked: RefCell::default(),
         }
@@ -184,6 +183,10 @@ impl<'a> Client<'a> {
             }
             false => action,
         }
+    }
+
+    fn choose_entrance(&self) -> Entrance {
+        self.random.pick(&self.focus.borrow().entrances)
     }
 
     fn refocus(&self) {

@@ -24,6 +24,9 @@ pub trait Cluster {
     /// Whether the wall clocks of all nodes have been right so far.
     fn keeps_time(&self) -> bool;
 
+    /// Whether no disk has been full or broken so far.
+    fn has_sound_disks(&self) -> bool;
+
     /// Whether a node still runs an earlier release. The manual allows no migration or restore during an upgrade.
     fn has_old_nodes(&self) -> bool;
 

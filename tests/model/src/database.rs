@@ -200,6 +200,13 @@ impl Database {
                     state.seq(),
                     reply.result
                 );
+                let previous = reply.previous.map(|it| self.state_at(it)).transpose()?;
+                ensure!(
+                    previous.is_none_or(|it| it.seq() == state.seq()),
+                    "{work} has replaced state {}, but names {:?}",
+                    state.seq(),
+                    reply.previous
+                );
                 return Ok(if is_due { past } else { state }.image.clone());
             }
             Work::Sql(setting, statements) => {
@@ -223,6 +230,13 @@ impl Database {
         };
         let verdict = match (&reply.result, expected) {
             (Err(text), _) if self.may_refuse(work, text, &image) => Ok(()),
+            (Ok(found), Ok(expected))
+                if matches!(work, Work::Sql(..)) && ![0, expected.len()].contains(&found.len()) =>
+            {
+                Err(format!(
+                    "the results are {found:?}, and the judge's {expected:?}"
+                ))
+            }
             (Ok(found), Ok(expected)) => {
                 let mut results = statements
                     .iter()

@@ -23,10 +23,12 @@ crate::listed! {
 /// What a node has answered to SQL.
 #[derive(Debug)]
 pub(crate) struct Reply {
-    /// The results of the last statements, as far as the node has reported them, or its error.
+    /// The node's error, or the results of all statements. A call has only that of its last, and some requests have none.
     pub(crate) result: Result<Vec<Rows>, String>,
     /// The state that was read or written. A success always has one.
     pub(crate) bookmark: Option<Bookmark>,
+    /// The state that a restore has replaced.
+    pub(crate) previous: Option<Bookmark>,
 }
 
 impl Entrance {
@@ -80,6 +82,9 @@ impl Entrance {
                 return Reply::new(answer, hrana_results(main.unwrap_or(json)));
             }
         };
+        if items(results).next().is_none() {
+            return Err(ApiError::Strange(format!("these are no results: {json}")));
+        }
         let results = items(results).map(|it| rows(&it["results"]));
         Reply::new(answer, results.collect())
     }
@@ -97,14 +102,23 @@ impl Reply {
         };
         Ok(Self {
             result: Ok(result),
-            bookmark: Some(answer.bookmark().map_err(ApiError::Strange)?),
+            ..Self::without_rows(answer.bookmark().map_err(ApiError::Strange)?)
         })
+    }
+
+    pub(crate) fn without_rows(bookmark: Bookmark) -> Self {
+        Self {
+            result: Ok(Vec::new()),
+            bookmark: Some(bookmark),
+            previous: None,
+        }
     }
 
     pub(crate) fn failed(text: String) -> Self {
         Self {
             result: Err(text),
             bookmark: None,
+            previous: None,
         }
     }
 }

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::action::Action;
 use crate::api::ApiRequest;
-
 use crate::client::Client;
 use crate::random::Random;
 use crate::run::Run;
@@ -32,7 +31,6 @@ pub(crate) type Trigger = oneshot::Sender<(u64, oneshot::Sender<Option<usize>>)>
 pub(crate) struct Faults<'a> {
     run: &'a Run<'a>,
     clients: &'a [Client<'a>],
-
     /// The faults that this run has turned on.
     faults: Vec<String>,
     /// The fault that deposes a leader without a restart. It is always on.
@@ -44,7 +42,6 @@ impl<'a> Faults<'a> {
     pub(crate) fn new(
         run: &'a Run<'a>,
         clients: &'a [Client<'a>],
-
         known: &[String],
         seed: u64,
     ) -> Self {
@@ -60,6 +57,7 @@ impl<'a> Faults<'a> {
 
     /// Injects faults for the time `work`, and leaves the cluster healed.
     pub(crate) async fn inject(&self, work: Duration) {
+        // A client that is not served within its deadline ends the run, and this wait with it.
         while !self.clients.iter().all(Client::has_begun) {
             sleep(Duration::from_millis(100)).await;
         }

@@ -164,6 +164,7 @@ impl Session {
             INTEGRITY_CHECK,
             "PRAGMA foreign_key_check",
             "PRAGMA user_version",
+            "SELECT * FROM f_config ORDER BY k",
             "SELECT * FROM sqlite_stat1 WHERE tbl GLOB 't?' OR tbl = 's' ORDER BY 1, 2",
         ];
         let mut queries = Vec::from(whole.map(str::to_owned));

@@ -19,6 +19,9 @@ const FREQUENT: [Action; 7] = [
     Action::Edit,
 ];
 
+/// Connections keep something of these between requests, so they are chosen more often.
+const CACHED: [Topic; 2] = [Topic::Cascades, Topic::Search];
+
 /// What a run does, or what one of its clients does for a while.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
@@ -37,7 +40,7 @@ impl Plan {
                 only,
                 |it| name(it),
             ),
-            topics: named(Topic::ALL.to_vec(), only, |it| name(it)),
+            topics: named([Topic::ALL, &CACHED, &CACHED].concat(), only, |it| name(it)),
             entrances: named(Entrance::ALL.to_vec(), only, |it| name(it)),
         }
     }
@@ -52,7 +55,7 @@ impl Plan {
         }
     }
 
-    /// Keeps only two or three actions, and one or two topics.
+    /// Keeps only two or three actions, one or two topics, and often one entrance.
     pub(crate) fn focused(&self, random: &Random) -> Self {
         Self {
             actions: (0..2 + random.below(2))
@@ -61,7 +64,10 @@ impl Plan {
             topics: (0..1 + random.below(2))
                 .map(|_| random.pick(&self.topics))
                 .collect(),
-            entrances: self.entrances.clone(),
+            entrances: match random.one_in(4) {
+                true => self.entrances.clone(),
+                false => vec![random.pick(&self.entrances)],
+            },
         }
     }
 }

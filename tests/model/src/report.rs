@@ -49,10 +49,16 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = operations();
+        writeln!(f, "{:24}{:>8}", "fault", "injected")?;
         for (number, (fault, count)) in (1..).zip(&self.faults) {
-            writeln!(f, "fault {number:2}: {fault}, {count} times")?;
+            writeln!(f, "{number:2} {fault:21}{count:8}")?;
         }
-        write!(f, "{:16}{:>8} |", "operation", "in all")?;
+        writeln!(
+            f,
+            "\n{:24} | in flight during the fault with this number",
+            ""
+        )?;
+        write!(f, "{:16}{:>8} |", "operation", "begun")?;
         (1..=self.faults.len()).try_for_each(|number| write!(f, "{number:5}"))?;
         for operation in &operations {
             write!(

@@ -19,7 +19,9 @@ crate::listed! {
     /// A section of `sql.txt`.
     pub(crate) enum Topic {
         Rows,
-        Tables, Cascades, Indexes,
+        Tables,
+        Cascades,
+        Indexes,
         Rebuilds,
         Triggers,
         Search,

@@ -38,6 +38,7 @@ pub(crate) struct SimulatedCluster {
     pub(crate) sites: Vec<Arc<Site>>,
     pub(crate) orders: Arc<Mutex<Vec<Order>>>,
     pub(crate) keeps_time: Cell<bool>,
+    pub(crate) has_sound_disks: Cell<bool>,
 }
 
 impl SimulatedCluster {
@@ -94,6 +95,10 @@ impl Cluster for SimulatedCluster {
 
     fn keeps_time(&self) -> bool {
         self.keeps_time.get()
+    }
+
+    fn has_sound_disks(&self) -> bool {
+        self.has_sound_disks.get()
     }
 
     fn has_old_nodes(&self) -> bool {
@@ -157,6 +162,9 @@ impl Cluster for SimulatedCluster {
                     let kind = *kind.expect("the workload names only known faults");
                     self.keeps_time
                         .set(self.keeps_time.get() && kind != Kind::ClockJump);
+                    if [Kind::FullDisk, Kind::BrokenDisk].contains(&kind) {
+                        self.has_sound_disks.set(false);
+                    }
                     self.order(Some((kind, node))).await
                 }
             }

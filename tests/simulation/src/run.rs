@@ -242,6 +242,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         sites: sites.clone(),
         orders: Arc::clone(&orders),
         keeps_time: (!options.reads).into(),
+        has_sound_disks: true.into(),
     });
     sim.client(CLIENTS, {
         let (table, report) = (Arc::clone(&table), Arc::clone(&report));

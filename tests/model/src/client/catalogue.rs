@@ -275,6 +275,8 @@ impl Client<'_> {
             };
             body[name] = value;
         }
+        // A fault meets the edit itself, or the write that a suspension must refuse.
+        self.requests_before_fault.set(random.pick(&[0, 0, 2]));
         self.change(database, &body).await?;
         self.describe(database).await?;
         if database.is_suspended() {

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tidemark_protocol::{FailureKind, RequestId};
 
 use super::Client;
+use super::past::bookmark_in;
 use crate::api::{ApiError, ApiRequest, is_disk_fault, is_disk_full};
 use crate::credentials::OWNER;
 use crate::database::Database;
@@ -49,11 +50,9 @@ impl Client<'_> {
                 .send_next(&action("poll").field("current_bookmark", job["at_bookmark"].take()))
                 .await?;
         }
-        if let Some(bookmark) = job["result"]["final_bookmark"].as_str() {
-            return Ok(Reply {
-                result: Ok(Vec::new()),
-                bookmark: bookmark.parse().ok(),
-            });
+        if let Some(bookmark) = job["result"].get("final_bookmark") {
+            let bookmark = bookmark_in(bookmark).map_err(ApiError::Strange)?;
+            return Ok(Reply::without_rows(bookmark));
         }
         let text = job["error"].as_str().unwrap_or_default();
         match text.contains("SQLITE_")

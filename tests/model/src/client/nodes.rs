@@ -140,7 +140,7 @@ impl Client<'_> {
     pub(super) async fn revoke(&self, database: &Database) -> Result<(), Violation> {
         let id = self.random.request_id().to_string().replace('-', "");
         let token = tenant(&id);
-        self.requests_before_fault.set(1);
+        self.requests_before_fault.set(1 + self.random.below(2));
         let describe = ApiRequest::look_at(&database.uuid).token(&token);
         let answer = self
             .settle(None, async |url| self.send(url, &describe).await)
@@ -152,6 +152,20 @@ impl Client<'_> {
         );
         self.demand(&ApiRequest::post(REVOKED.to_owned(), json!({ "id": id })))
             .await?;
+        // Other voters may learn of a revocation a little later, but no voter may forget one.
+        let voters = self
+            .run
+            .cluster
+            .nodes()
+            .iter()
+            .filter_map(|it| it.voter)
+            .count();
+        if voters == 1 && !self.run.cluster.has_old_nodes() {
+            let write =
+                ApiRequest::query(&database.uuid, "DELETE FROM counter WHERE false").token(&token);
+            let answer = self.settle(None, async |url| self.send(url, &write).await);
+            ensure!(answer.await?.result.is_err(), "a revoked token writes");
+        }
         self.revoked.borrow_mut().push((id, token));
         Ok(())
     }

@@ -78,7 +78,6 @@ impl Client<'_> {
             .result;
         let found = match answer {
             _ if !self.run.cluster.keeps_time() => return Ok(()),
-            Err(refusal) if refusal.text.contains("clock") => return Ok(()),
             Err(refusal) => return self.check_gap(refusal),
             Ok(answer) => state_in(database, &answer.json["result"]["bookmark"])?,
         };
@@ -94,7 +93,7 @@ impl Client<'_> {
         Ok(())
     }
 
-    /// Lists the last transactions. Each must be one that was committed, in its place.
+    /// Lists the last transactions. Each must be one that was committed, in its place, and only a gap may hide one.
     pub(super) async fn history(&self, database: &Database) -> Result<(), Violation> {
         let route = self.random.pick(&["history", "search"]);
         let request = ApiRequest::look_at(&format!("{}/time_travel/{route}", database.uuid))
@@ -103,21 +102,45 @@ impl Client<'_> {
             Ok(mut answer) => answer.json["result"].take(),
             Err(refusal) => return self.check_gap(refusal),
         };
-        let mut later = u64::MAX;
-        for entry in items(result.get("transactions").unwrap_or(&result))
+        let seq_of = |bookmark: &Value| bookmark_in(bookmark).map(|it| it.claimed().seq.0);
+        // A search names its gaps, and the plain list does not. There is none before the first fault.
+        let may_lack = |from: u64, to: u64| {
+            let covers = |gap: &Value| {
+                seq_of(&gap["from"]).is_ok_and(|it| it <= from)
+                    && seq_of(&gap["to"]).is_ok_and(|it| it >= to)
+            };
+            self.run.journal.has_had_fault()
+                && result
+                    .get("gaps")
+                    .is_none_or(|gaps| items(gaps).any(covers))
+        };
+        let entries = items(result.get("transactions").unwrap_or(&result));
+        let mut entries = entries
             .filter(|it| it["before_undelete"] != true)
-        {
+            .peekable();
+        let mut expected = database.newest().seq();
+        ensure!(
+            entries.peek().is_some()
+                || database.states_from(0).len() == 1
+                || self.run.journal.has_had_fault(),
+            "the history is empty: {result}"
+        );
+        for entry in entries {
             let seq = state_in(database, &entry["bookmark"])?.seq();
-            let previous = bookmark_in(&entry["previous_bookmark"])?.claimed().seq.0;
+            let previous = seq_of(&entry["previous_bookmark"])?;
             let next = database
                 .states_from(previous + 1)
                 .first()
                 .map(|it| it.seq());
             ensure!(
-                next == Some(seq) && seq < later,
+                next == Some(seq) && seq <= expected,
                 "the history is out of order: {result}"
             );
-            later = seq;
+            ensure!(
+                seq == expected || may_lack(seq, expected),
+                "the history lacks state {expected}: {result}"
+            );
+            expected = previous;
         }
         Ok(())
     }

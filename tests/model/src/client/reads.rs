@@ -29,7 +29,7 @@ impl Client<'_> {
         &self,
         database: &Database,
     ) -> Result<Option<(Outcome, u64)>, Violation> {
-        let (entrance, newest) = (self.random.pick(&self.plan.entrances), database.newest());
+        let (entrance, newest) = (self.choose_entrance(), database.newest());
         let session = self.run.judge.open(&newest.image);
         let lines =
             Vec::from_iter((0..self.random.pick(&[1, 4, 6])).map(|_| self.sql.query(&session)));

@@ -9,9 +9,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::Client;
-use crate::api::{Answer, ApiError, ApiRequest};
+use crate::api::{Answer, ApiError, ApiRequest, is_disk_fault, is_disk_full};
 use crate::credentials::OWNER;
 use crate::database::Database;
+use crate::entrance::Entrance;
 use crate::{Violation, ensure};
 
 /// A request that gets no outcome for this long is a violation. Faults end much sooner.
@@ -35,14 +36,13 @@ pub(super) struct Refusal {
     pub(super) text: String,
 }
 
-/// A request that has taken effect.
+/// A request that has taken effect, and what a retry must repeat of its answer.
 #[derive(Clone)]
-pub(super) struct Done {
-    request: ApiRequest,
-    /// A write's database. A deletion takes the answers to its writes with it.
-    database: Option<Rc<Database>>,
-    /// The part of the answer that a retry must repeat: a write's bookmark, and otherwise the result.
-    answer: Value,
+pub(super) enum Done {
+    /// An operation, with its result.
+    Operation(ApiRequest, Value),
+    /// A write, with the sequence number of the state that it has made.
+    Write(ApiRequest, Entrance, Rc<Database>, u64),
 }
 
 impl Client<'_> {
@@ -93,8 +93,13 @@ impl Client<'_> {
     /// Whether a refusal comes from a node that has not yet learned that a suspension has ended, or that the name is now
     /// that of another database.
     pub(super) fn is_outdated(&self, text: &str) -> bool {
-        let is_over = |it: &Rc<Database>| !it.is_suspended() && self.has_suspended.get();
-        text.contains("is suspended") && self.current.borrow().as_ref().is_some_and(is_over)
+        let is_over = |it: &Rc<Database>| !it.is_suspended();
+        self.may_be_suspended(text) && self.current.borrow().as_ref().is_some_and(is_over)
+    }
+
+    /// Whether a refusal names a suspension, and this client has ever suspended a database.
+    fn may_be_suspended(&self, text: &str) -> bool {
+        text.contains("is suspended") && self.has_suspended.get()
     }
 
     /// Returns the node for the next request. A fault that waits for this request begins now.
@@ -141,7 +146,19 @@ impl Client<'_> {
             true => request.clone().within(LONG_DEADLINE),
             false => request.clone(),
         };
-        self.run.api.ask(url, request).await
+        let answer = self.run.api.ask(url, request).await;
+        // libSQL's protocol and jobs have their errors in a successful answer.
+        let text = match &answer {
+            Ok(answer) if !answer.json.is_null() => String::from_utf8_lossy(&answer.body),
+            Err(ApiError::Failed(_, text)) => text.into(),
+            Ok(_) | Err(ApiError::Nobody | ApiError::Silence | ApiError::Strange(_)) => "".into(),
+        };
+        if self.run.cluster.has_sound_disks() && (is_disk_fault(&text) || is_disk_full(&text)) {
+            return Err(ApiError::Strange(format!(
+                "no disk has had a fault: {text}"
+            )));
+        }
+        answer
     }
 
     /// Settles a request of the owner.
@@ -170,23 +187,17 @@ impl Client<'_> {
         let request = request.named(self.random.request_id());
         let settled = self.ask(&request).await?;
         if let Ok(answer) = &settled.result {
-            self.remember(request.token(OWNER), None, answer.json["result"].clone());
+            self.remember(Done::Operation(
+                request.token(OWNER),
+                answer.json["result"].clone(),
+            ));
         }
         Ok(settled)
     }
 
-    pub(super) fn remember(
-        &self,
-        request: ApiRequest,
-        database: Option<&Rc<Database>>,
-        answer: Value,
-    ) {
+    pub(super) fn remember(&self, request: Done) {
         let mut done = self.done.borrow_mut();
-        done.push(Done {
-            request,
-            database: database.cloned(),
-            answer,
-        });
+        done.push(request);
         if done.len() > DONE_MAX {
             done.remove(0);
         }
@@ -194,34 +205,39 @@ impl Client<'_> {
 
     /// Sends an earlier request again. If it took effect again, later steps would notice.
     pub(super) async fn retry_late(&self) -> Result<(), Violation> {
-        let Done {
-            request,
-            database,
-            answer,
-        } = self.random.pick_recent(&self.done.borrow());
+        let done = self.random.pick_recent(&self.done.borrow());
+        let (Done::Operation(request, _) | Done::Write(request, ..)) = &done;
         self.note(&format!("again: {}", request.summary()));
-        let attempt = async |url: &str| match self.send(url, &request).await {
-            // The database may be suspended by now.
-            Err(ApiError::Failed(FailureKind::Forbidden, _)) => Ok(None),
-            other => other.map(Some),
-        };
-        let again = match (self.settle(None, attempt).await?.result, &database) {
-            (_, Some(database)) if database.is_gone.get() => return Ok(()),
-            (again, _) => again?,
-        };
-        let Some(again) = again.filter(|it| it.json["results"][0]["error"].is_null()) else {
-            return Ok(());
-        };
-        let again = match database {
-            Some(_) => again
-                .bookmark()
-                .map_or(answer.clone(), |it| it.claimed().seq.0.into()),
-            None => again.json["result"].clone(),
-        };
-        ensure!(
-            again == answer,
-            "a retry gets {again}, and the first try got {answer}"
-        );
+        match &done {
+            Done::Operation(_, first) => {
+                let attempt = async |url: &str| self.send(url, request).await;
+                let again = self.settle(None, attempt).await?.result?.json["result"].take();
+                ensure!(
+                    again == *first,
+                    "a retry gets {again}, and the first try got {first}"
+                );
+            }
+            Done::Write(_, entrance, database, first) => {
+                let attempt = async |url: &str| entrance.reply(&self.send(url, request).await?);
+                let attempt = async |url: &str| match attempt(url).await {
+                    Err(ApiError::Failed(_, text)) if self.may_be_suspended(&text) => Ok(None),
+                    other => other.map(Some),
+                };
+                let again = self.settle(None, attempt).await?.result;
+                // A deletion takes the answers to the database's writes with it.
+                if database.is_gone.get() {
+                    return Ok(());
+                }
+                let Some(again) = again? else { return Ok(()) };
+                ensure!(
+                    again
+                        .bookmark
+                        .is_some_and(|it| it.claimed().seq.0 == *first),
+                    "a retry on {} gets {again:?}, and the first try made state {first}",
+                    database.name
+                );
+            }
+        }
         Ok(())
     }
 }

@@ -86,7 +86,8 @@ impl Client<'_> {
             return Ok(());
         }
         if ending == Action::RollBack {
-            return self.roll_back(stream).await;
+            self.roll_back(stream).await?;
+            return self.maybe_try_again(database, kept).await;
         }
         self.note("  COMMIT");
         let request = self.request(&stream, "COMMIT");

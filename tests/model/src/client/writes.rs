@@ -8,7 +8,8 @@ use tidemark_protocol::{FailureKind, RequestId};
 use tokio::time::sleep;
 
 use super::Client;
-use super::requests::Settled;
+use super::past::bookmark_in;
+use super::requests::{Done, Settled};
 use crate::Violation;
 use crate::action::Action;
 use crate::api::{Answer, ApiError, ApiRequest};
@@ -52,7 +53,7 @@ enum Turn {
 
 impl<'a> Client<'a> {
     pub(super) async fn write(&self, database: &Rc<Database>) -> Result<(), Violation> {
-        let entrance = self.random.pick(&self.plan.entrances);
+        let entrance = self.choose_entrance();
         if self.focus.borrow().topics.contains(&Topic::Vacuum) && self.random.one_in(6) {
             let _in_flight = self.run.journal.begin(Topic::Vacuum);
             return self
@@ -64,7 +65,33 @@ impl<'a> Client<'a> {
                 .await;
         }
         let (work, _in_flight) = self.choose_sql(database, entrance, None);
-        self.write_alone(database, Way::By(entrance), work).await
+        self.write_alone(database, Way::By(entrance), work.clone())
+            .await?;
+        match work {
+            Work::Sql(_, mut statements)
+                if statements
+                    .last()
+                    .is_some_and(|it| FAILURES.contains(&it.as_str())) =>
+            {
+                statements.pop();
+                self.maybe_try_again(database, statements).await
+            }
+            Work::Sql(..) | Work::Call(..) | Work::Restore(..) => Ok(()),
+        }
+    }
+
+    /// Often sends the statements of a transaction that was undone once more, as programs do.
+    pub(super) async fn maybe_try_again(
+        &self,
+        database: &Rc<Database>,
+        statements: Vec<String>,
+    ) -> Result<(), Violation> {
+        if statements.is_empty() || self.random.one_in(3) {
+            return Ok(());
+        }
+        let way = Way::By(self.choose_entrance());
+        self.write_alone(database, way, Work::Sql(None, statements))
+            .await
     }
 
     pub(super) async fn migrate(&self, database: &Rc<Database>) -> Result<(), Violation> {
@@ -77,7 +104,7 @@ impl<'a> Client<'a> {
         for _ in 0..2 {
             let line = self.sql.migration(&self.draft(database));
             let _in_flight = self.run.journal.begin(line.topic);
-            let way = Way::By(self.random.pick(&self.plan.entrances));
+            let way = Way::By(self.choose_entrance());
             self.write_alone(database, way, Work::Sql(None, line.statements().collect()))
                 .await?;
             if self.draft(database).run(SCHEMA) != session.run(SCHEMA) {
@@ -94,7 +121,7 @@ impl<'a> Client<'a> {
     }
 
     pub(super) async fn release(&self, database: &Rc<Database>) -> Result<(), Violation> {
-        let entrance = self.random.pick(&self.plan.entrances);
+        let entrance = self.choose_entrance();
         self.write_alone(
             database,
             Way::By(entrance),
@@ -140,7 +167,7 @@ impl<'a> Client<'a> {
     pub(super) async fn burst(&self, database: &Rc<Database>) -> Result<(), Violation> {
         let sent_ms = self.run.cluster.unix_ms();
         let write = async |_| {
-            let entrance = self.random.pick(&self.plan.entrances);
+            let entrance = self.choose_entrance();
             let (way, (work, _in_flight)) = match self.random.below(8) {
                 0 if self.focus.borrow().actions.contains(&Action::Restore)
                     && !self.run.cluster.has_old_nodes() =>
@@ -212,7 +239,7 @@ impl<'a> Client<'a> {
             .flat_map(sql::Line::statements)
             .chain(failure.into_iter().chain(last).map(str::to_owned));
         // A setting reads the newest state. So after a retry, the bookmark may be that of another write of the burst.
-        let has_setting = entrance == Entrance::Hrana && last.is_none() && self.random.one_in(2);
+        let has_setting = entrance == Entrance::Hrana && last.is_none() && !self.random.one_in(4);
         let work = Work::Sql(
             has_setting.then(|| self.random.pick(&SETTINGS)),
             statements.collect(),
@@ -394,16 +421,15 @@ impl<'a> Client<'a> {
         {
             results.clear();
         }
-        match (&reply.result, reply.bookmark.map(|it| it.claimed().seq.0)) {
-            (Err(text), _) => self.note(&format!("  fails: {text:.200}")),
-            (Ok(_), Some(seq))
-                if seq > database.newest().seq()
-                    && matches!((way, work), (Way::By(_), Work::Sql(None, _))) =>
-            {
-                self.note(&format!("  gives state {seq}"));
-                self.remember(request, Some(database), seq.into());
-            }
-            (Ok(_), seq) => self.note(&format!("  gives state {}", seq.unwrap_or_default())),
+        let seq = reply.bookmark.map_or(0, |it| it.claimed().seq.0);
+        match &reply.result {
+            Err(text) => self.note(&format!("  fails: {text:.200}")),
+            Ok(_) => self.note(&format!("  gives state {seq}")),
+        }
+        if let (Way::By(entrance), Work::Sql(None, _)) = (way, work)
+            && seq > database.newest().seq()
+        {
+            self.remember(Done::Write(request, entrance, Rc::clone(database), seq));
         }
         Ok((
             Some(Outcome {
@@ -450,10 +476,11 @@ impl<'a> Client<'a> {
 /// Reads the answer to a restore, and whether it has made a state.
 fn restored(answer: &Answer) -> Result<(Reply, bool), ApiError> {
     let result = &answer.json["result"];
-    let bookmark = result["bookmark"].as_str().and_then(|it| it.parse().ok());
+    let bookmark = |field| bookmark_in(&result[field]).map_err(ApiError::Strange);
+    let (bookmark, previous) = (bookmark("bookmark")?, bookmark("previous_bookmark")?);
     let reply = Reply {
-        result: Ok(Vec::new()),
-        bookmark: Some(bookmark.ok_or_else(|| ApiError::Strange(result.to_string()))?),
+        previous: Some(previous),
+        ..Reply::without_rows(bookmark)
     };
-    Ok((reply, result["bookmark"] != result["previous_bookmark"]))
+    Ok((reply, bookmark != previous))
 }

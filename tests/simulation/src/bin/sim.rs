@@ -26,7 +26,7 @@ struct Args {
     seed: Option<u64>,
 
     /// Cluster-minutes to simulate
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
 
     /// Run this one seed, in this process, and print what became of it as JSON
@@ -148,8 +148,15 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
     out.flush()?;
+    if let Some(violation) = &outcome.violation {
+        writeln!(std::io::stderr(), "{}", announce(seed, violation))?;
+    }
     let code = u8::from(outcome.violation.is_some());
     Ok(ExitCode::from(code))
+}
+
+fn announce(seed: u64, violation: &str) -> String {
+    format!("VIOLATION, seed {seed}: {violation}")
 }
 
 /// One seed after another, each in a process of its own.
@@ -201,9 +208,11 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         if let Some(violation) = violation {
             total.violations += 1;
             let log = String::from_utf8_lossy(&done.stderr);
+            let violation = announce(seed, &violation);
+            let log = log.trim_end().trim_end_matches(violation.trim_end());
             let lines: Vec<_> = log.lines().collect();
             let shown = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
-            writeln!(out, "{shown}\nVIOLATION, seed {seed}: {violation}")?;
+            writeln!(out, "{shown}\n{violation}")?;
             let arguments = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy()));
             writeln!(out, "replay: tidemark-sim {}", arguments.join(" "))?;
             if !args.keep_going {
@@ -219,6 +228,13 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         write!(out, "{}", total.report)?;
     }
     writeln!(out, "{total}")?;
+    if total.violations == 0 && !args.broken.is_empty() {
+        let points = args.broken.join(", ");
+        writeln!(
+            out,
+            "Nothing was found with {points}. A point that does not exist has no effect, so check the spelling."
+        )?;
+    }
     if args.reads && !args.model {
         let count = total.replica_reads;
         writeln!(

@@ -85,6 +85,10 @@ impl Cluster for RealCluster {
         self.keeps_time.get()
     }
 
+    fn has_sound_disks(&self) -> bool {
+        true
+    }
+
     fn has_old_nodes(&self) -> bool {
         self.has_old_nodes.get()
     }
