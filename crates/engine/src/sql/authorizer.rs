@@ -54,6 +54,22 @@ impl Action<'_> {
         };
         fills && self.database == Some("temp")
     }
+
+    /// Whether the statement itself creates, alters, writes or drops a temporary table.
+    fn targets_temp_table(&self) -> bool {
+        match self.code {
+            c::SQLITE_CREATE_TEMP_TABLE | c::SQLITE_DROP_TEMP_TABLE => true,
+            c::SQLITE_ALTER_TABLE => self.first == Some("temp"),
+            c::SQLITE_DROP_VTABLE => self.database == Some("temp"),
+            // Dropping or altering another table may change the schema rows of its temporary triggers.
+            c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
+                !self.is_indirect
+                    && self.database == Some("temp")
+                    && self.first.is_some_and(|it| !it.starts_with("sqlite_"))
+            }
+            _ => false,
+        }
+    }
 }
 
 /// The settings that decide what the authorizer allows.

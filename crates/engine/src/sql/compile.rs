@@ -182,7 +182,8 @@ impl Sql {
         }
         run.has_open_begin = prepared.facts().begins.unwrap_or(run.has_open_begin);
         let statement = run.statement;
-        let watched = self.watch_for_drops(&text.sql[run.start..next], head, run)?;
+        let watched =
+            self.watch_for_drops(&text.sql[run.start..next], head, prepared.facts(), run)?;
         let result = self.run_one(&mut prepared, params, is_last, run, sink);
         if let (Ok(()), Some(watched)) = (&result, watched) {
             self.record_drops(watched, statement)?;

@@ -7,6 +7,7 @@
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::failure_texts;
 
+use super::authorizer::StatementFacts;
 use super::errors::{error_with_code, failure, own_error};
 use super::run::Run;
 use super::run_control::Control;
@@ -52,6 +53,7 @@ impl Sql {
         &mut self,
         sql: &str,
         head: StatementKind,
+        facts: &StatementFacts,
         run: &Run<'_>,
     ) -> Result<Option<BeforeStatement>, RunError> {
         // Without foreign keys, a drop deletes no rows first.
@@ -61,7 +63,10 @@ impl Sql {
         if run.describe_only || (self.drop_check.is_none() && !may_begin) {
             return Ok(None);
         }
-        let (step, statement) = (Step::of(sql), run.statement);
+        let (mut step, statement) = (Step::of(sql), run.statement);
+        if facts.targets_temporary {
+            step = step.on_temporary_table();
+        }
         if matches!(step, Step::Drop(_)) && (run.options.has_drop_protection)() {
             self.drop_check.get_or_insert_default();
         }

@@ -86,6 +86,32 @@ fn rows_that_are_kept_or_given_up_on_purpose_pass() {
 }
 
 #[test]
+fn a_temporary_table_is_not_taken_for_the_stored_one_of_its_name() {
+    let hide = "CREATE TEMP TABLE post AS SELECT * FROM main.post;";
+    for sql in [
+        &format!("{hide} DROP TABLE room; DROP TABLE post;"),
+        &format!("{hide} DROP TABLE room; DELETE FROM post;"),
+        &format!(
+            "{hide} DROP TABLE room; ALTER TABLE post RENAME TO other; CREATE TABLE other (a); DROP TABLE main.other;"
+        ),
+        // The copy was made too late, so the stored table is not given up on purpose.
+        &format!("DROP TABLE room; {hide} DROP TABLE main.post;"),
+    ] {
+        assert!(
+            rooms(true).refused(sql).contains("drop protection"),
+            "{sql}"
+        );
+    }
+    for sql in [
+        &format!("{hide}{REBUILD} INSERT INTO main.post SELECT * FROM temp.post; DROP TABLE post;"),
+        &format!("{hide} DROP TABLE room; DROP TABLE main.post;"),
+        "CREATE TEMP TABLE room (id); DROP TABLE room;",
+    ] {
+        rooms(true).commit(sql);
+    }
+}
+
+#[test]
 fn the_check_follows_savepoints() {
     for (sql, is_refused) in [
         (

@@ -29,6 +29,8 @@ pub(crate) struct StatementFacts {
     pub(crate) sets_double_quotes: bool,
     /// The statement creates a temporary object, or inserts into one.
     pub(crate) temporary: bool,
+    /// The table that the statement itself creates, alters, writes or drops is a temporary one, whatever its name suggests.
+    pub(crate) targets_temporary: bool,
     /// The statement inserts, updates or deletes rows.
     pub(crate) rows: bool,
     /// The tables that are changed or indexed, and the indexes that are rebuilt, also through triggers and foreign keys.
@@ -68,6 +70,7 @@ impl StatementFacts {
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.writes_temp();
+        self.targets_temporary |= action.targets_temp_table();
         if let (c::SQLITE_PRAGMA | c::SQLITE_READ, Some(name)) = (action.code, action.first) {
             self.checks_integrity |= among(&INTEGRITY_PRAGMAS, name);
             self.analyzes |= among(&["optimize", "pragma_optimize"], name);

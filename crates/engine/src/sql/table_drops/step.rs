@@ -100,6 +100,15 @@ impl Step {
         }
     }
 
+    /// Returns what remains of a step whose table is a temporary one. Such a table may have the name of a stored one, and hide it.
+    pub(in crate::sql) fn on_temporary_table(self) -> Self {
+        let Self::Copy(copy) = self else {
+            return Self::Other;
+        };
+        let table = format!("temp.{}", copy.table);
+        Self::Copy(CopyRows { table, ..copy })
+    }
+
     fn of_savepoint(sql: &str) -> Option<Self> {
         let mut words = tokens(sql).filter(|token| !token.is(";"));
         let step = match words.next()? {
