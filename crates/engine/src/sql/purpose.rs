@@ -6,7 +6,7 @@ use tidemark_protocol::{Right, Rules};
 use super::RunOptions;
 use crate::ffi::Prepared;
 
-/// Migration tools record their work in a table whose name has one of these words.
+/// Migration tools record their work in a table of whose name one part begins with one of these words.
 const MIGRATION_TABLES: [&str; 2] = ["migration", "alembic_version"];
 /// The command for a full-text index stands within so many tokens of its `INSERT`.
 const COMMAND_TOKENS_MAX: usize = 200;
@@ -54,9 +54,16 @@ impl Purpose {
 }
 
 pub(super) fn is_migration_table(name: &str) -> bool {
+    // A part follows a sign, as in `knex_migrations`, or has a capital, as in `__EFMigrationsHistory`.
+    let begins_part = |at: usize, found: &[u8]| {
+        !name[..at].ends_with(char::is_alphabetic)
+            || (found[0].is_ascii_uppercase() && found[1].is_ascii_lowercase())
+    };
     let has = |word: &str| {
-        let mut parts = name.as_bytes().windows(word.len());
-        parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+        let mut windows = name.as_bytes().windows(word.len()).enumerate();
+        windows.any(|(at, found)| {
+            found.eq_ignore_ascii_case(word.as_bytes()) && begins_part(at, found)
+        })
     };
     MIGRATION_TABLES.into_iter().any(has)
 }
@@ -109,6 +116,28 @@ fn is_search_deletion<'t>(mut rest: impl Iterator<Item = Token<'t>>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_word_migration_counts_only_where_a_part_of_the_name_begins() {
+        for name in [
+            "MIGRATIONS",
+            "d1_migrations",
+            "__EFMigrationsHistory",
+            "dbMigration",
+            "emigration_migrations",
+            "alembic_version",
+        ] {
+            assert!(is_migration_table(name), "{name}");
+        }
+        for name in [
+            "immigration_cases",
+            "IMMIGRATION",
+            "Emigrations",
+            "émigration",
+        ] {
+            assert!(!is_migration_table(name), "{name}");
+        }
+    }
 
     #[test]
     fn statements_are_told_apart_by_their_verb() {
