@@ -2,7 +2,7 @@
 
 use tidemark_protocol::connection_state::is_on;
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::sql::{TokenKind, tokens};
+use tidemark_protocol::sql::{TokenKind, only_reads, tokens};
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
@@ -125,13 +125,8 @@ fn mode(rest: &[&str]) -> Mode {
 
 /// Whether the words of a statement show that it cannot write. SQLite still checks when it runs the statement.
 pub(super) fn certainly_reads(sql: &str) -> bool {
-    let mut words = tokens(sql).map(|token| token.text);
-    let first = words.next().unwrap_or_default();
-    let writes = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
-    is(first, "SELECT")
-        || is(first, "VALUES")
-        || is(first, "EXPLAIN")
-        || (is(first, "WITH") && !words.any(|word| writes.iter().any(|write| is(word, write))))
+    let first = tokens(sql).next();
+    first.is_some_and(|it| it.is_any(&["SELECT", "VALUES", "EXPLAIN"]) || only_reads(sql))
 }
 
 fn pragma(rest: &[&str]) -> Kind {
@@ -231,6 +226,7 @@ mod tests {
             "select 1",
             "VALUES (1)",
             "WITH a AS (SELECT 'delete') SELECT * FROM a",
+            "WITH a AS (SELECT replace(1, 2, 3)) SELECT replace(4, 5, 6) FROM a",
         ] {
             assert!(certainly_reads(sql), "{sql}");
         }
