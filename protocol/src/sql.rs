@@ -12,7 +12,7 @@ mod read_only;
 use std::borrow::Cow;
 
 pub use self::carry::Carry;
-pub use self::read_only::only_reads;
+pub use self::read_only::{begins_with_write, only_reads};
 
 /// The names of SQLite's aggregate functions, sorted for binary search.
 pub const AGGREGATES: [&str; 12] = [

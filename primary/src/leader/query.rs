@@ -20,6 +20,7 @@ use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::RowShape;
+use tidemark_protocol::sql::begins_with_write;
 use tidemark_protocol::{
     Delivered, Execute, Failure, FailureKind, Freshness, Position, ReadContract, Reads, Right,
     Rules, Seq, failure_texts,
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 use super::{Leader, LeaderError, Pending, or_timed_out};
 use crate::catalogue::is_pending;
 use crate::failures::{read_failure, shut_down, within};
-use crate::pipeline::{DatabaseHandle, WriteResult, is_write};
+use crate::pipeline::{DatabaseHandle, WriteResult};
 
 /// Timeout for checking a bookmark from before a recovery against another cell's history.
 const OTHER_CELL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -251,7 +252,10 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Option<WriteResult>, Failure> {
         // A database that is seldom used would have to open a connection only to learn this.
-        if request.statements.first().is_some_and(is_write)
+        if request
+            .statements
+            .first()
+            .is_some_and(|it| begins_with_write(&it.sql))
             && request.call.rights.has(Right::Write)
             && request.shape.rows != RowShape::Descriptions
         {

@@ -8,13 +8,10 @@ use std::hash::BuildHasher;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tidemark_protocol::Statement;
-use tidemark_protocol::sql::begins_with_any;
+use tidemark_protocol::sql::begins_with_write;
 
 /// The most statements that one database remembers.
 const STATEMENTS_MAX: usize = 1024;
-const VERBS: [&str; 7] = [
-    "INSERT", "UPDATE", "DELETE", "REPLACE", "CREATE", "ALTER", "DROP",
-];
 
 /// The hashes of a database's statements that were found to write.
 #[derive(Debug, Default)]
@@ -33,7 +30,7 @@ impl KnownWrites {
     pub(crate) fn note(&self, statements: &[Statement]) {
         let writing = statements
             .iter()
-            .find(|it| statements.len() == 1 || is_write(it));
+            .find(|it| statements.len() == 1 || begins_with_write(&it.sql));
         let Some(statement) = writing else { return };
         let mut known = self.0.lock();
         if known.len() >= STATEMENTS_MAX {
@@ -42,9 +39,4 @@ impl KnownWrites {
         let hash = known.hasher().hash_one(&statement.sql);
         known.insert(hash);
     }
-}
-
-/// Whether the first word of a text shows that it writes.
-pub(crate) fn is_write(statement: &Statement) -> bool {
-    begins_with_any(&statement.sql, &VERBS)
 }

@@ -46,4 +46,3 @@ pub(crate) use self::disk_space::{DatabaseAdmission, DiskAccounting, room_of};
 pub(crate) use self::handle::{DatabaseHandle, ShortWal, WriteResult};
 pub(crate) use self::highest_proposed::HighestProposed;
 pub(crate) use self::interactive::{StepOutcome, StepRunner};
-pub(crate) use self::known_writes::is_write;

@@ -2,7 +2,7 @@
 //!
 //! The check is conservative: anything other than SELECT or VALUES, optionally after a WITH clause, counts as a write.
 
-use super::{Token, TokenKind, tokens};
+use super::{Token, TokenKind, begins_with_any, tokens};
 
 const READS: &[&str] = &["SELECT", "VALUES"];
 const WRITES: &[&str] = &["INSERT", "REPLACE", "UPDATE", "DELETE"];
@@ -14,6 +14,16 @@ pub fn only_reads(sql: &str) -> bool {
         .last()
         .is_none_or(|last| last.kind != TokenKind::Unclosed);
     is_closed && tokens.split(|token| token.ends_statement).all(is_read)
+}
+
+/// Whether the first word of a text shows that it writes.
+pub fn begins_with_write(sql: &str) -> bool {
+    begins_with_any(
+        sql,
+        &[
+            "INSERT", "UPDATE", "DELETE", "REPLACE", "CREATE", "ALTER", "DROP",
+        ],
+    )
 }
 
 /// Whether one statement only reads. An empty one does.

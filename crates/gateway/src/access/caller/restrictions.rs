@@ -82,6 +82,12 @@ impl Caller<'_> {
         known
     }
 
+    /// Whether the restrictions of the last database have taken this permission from the token.
+    pub(super) fn has_lost_right(&self, right: Right) -> bool {
+        let cached = self.cached.lock();
+        cached.is_some_and(|it| it.granted.has(right) && !it.rights.has(right))
+    }
+
     /// If a suspension or token rotation caused a "forbidden" error, returns an error that names this cause instead.
     pub(super) fn explain_denial(&self, failure: Failure) -> Failure {
         let reason = self.cached.lock().and_then(|it| it.reason);

@@ -7,6 +7,7 @@ use futures_util::future::Either;
 use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
+use tidemark_protocol::sql::begins_with_write;
 use tidemark_protocol::usage::Usage;
 use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement,
@@ -73,7 +74,15 @@ impl Caller<'_> {
             .chain(self.guard.sql_time_max)
             .min();
         // Drop the request id of a token that cannot write, or it could get the stored answer to another token's write.
-        request.call.request.take_if(|_| !rights.has(Right::Write));
+        let dropped_id = request.call.request.take_if(|_| !rights.has(Right::Write));
+        // This may be the retry of a write that has committed before a suspension. An error such as "table already exists" would
+        // tell the client that it has failed.
+        let is_suspended_write = dropped_id.is_some()
+            && self.has_lost_right(Right::Write)
+            && request
+                .statements
+                .iter()
+                .any(|it| begins_with_write(&it.sql));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));
         let done = done.inspect_ok(move |executed| {
             if let (Executed::Answer(answer), Purpose::Client) = (executed, purpose) {
@@ -81,7 +90,10 @@ impl Caller<'_> {
             }
         });
         // Audit permission errors afterwards, since SQLite's authorizer only finds them while preparing the statements.
-        done.map_err(move |failure| {
+        done.map_err(move |mut failure| {
+            if is_suspended_write && failure.kind == FailureKind::Sql {
+                failure = Failure::lacks(Right::Write);
+            }
             if purpose == Purpose::Client {
                 self.count_failure(database, &failure);
             }
