@@ -44,13 +44,15 @@ const PATHS: [&str; 8] = [
     "/v1/user",
     "/v2/organizations",
 ];
-/// The headers that are copied to the internal requests.
-const COPIED_HEADERS: [HeaderName; 5] = [
+/// The headers that are copied to the internal requests. At most one of those changes anything, so they can share a request id.
+const COPIED_HEADERS: [HeaderName; 7] = [
     AUTHORIZATION,
     HOST,
     ORIGIN,
     SEC_FETCH_SITE,
     HeaderName::from_static(headers::DEADLINE),
+    HeaderName::from_static(headers::REQUEST_ID),
+    HeaderName::from_static(headers::RETRY),
 ];
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 

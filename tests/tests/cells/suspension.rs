@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 use futures_util::{SinkExt as _, StreamExt as _};
+use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Node, Reply, wait};
+use tidemark_tests::{Api, Node, Reply, wait};
 
 use crate::project::Project;
 use crate::service::{Service, ask};
@@ -83,6 +84,20 @@ async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends
         "suspended: it can only be read",
     )
     .await;
+    // This could be the retry of a committed write, so it must not get SQLite's "already exists".
+    for node in service.cells.nodes() {
+        let (api, token) = (node.api(), format!("Bearer {tenant}"));
+        let id = uuid::Uuid::new_v4().to_string();
+        let headers = [("authorization", &*token), ("tidemark-request-id", &*id)];
+        for (sql, status) in [
+            ("CREATE TABLE plans (name)", 403),
+            ("SELECT * FROM missing", 400),
+        ] {
+            let (path, body) = (Api::path("t-1/query"), json!({ "sql": sql }).to_string());
+            let reply = api.send(Method::POST, &path, &headers, body).await.unwrap();
+            assert_eq!(reply.status, status, "{}", reply.text);
+        }
+    }
     run("db edit t-1 --access none").await;
     holds(&service, tenant, [403, 403], "suspended").await;
     each_gets("suspended").await;
@@ -117,6 +132,40 @@ async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends
     holds(&service, tenant, [403, 403], "suspended").await;
     run("db edit t-1 --access full").await;
     holds(&service, tenant, [200, 200], "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_in_the_platform_api_take_effect_once() {
+    let service = Service::start(&[("ENAM", 1)]).await;
+    let (replica, root) = (&service.cells.replicas[0], &service.root);
+    let (api, token) = (replica.api().undescribed(), format!("Bearer {root}"));
+    let send = async |id: u128, method, path: &str, body: Value| {
+        let (id, path) = (
+            uuid::Uuid::from_u128(id).to_string(),
+            format!("{PLATFORM}{path}"),
+        );
+        let headers = [("authorization", &*token), ("tidemark-request-id", &*id)];
+        let reply = api
+            .send(method, &path, &headers, body.to_string())
+            .await
+            .unwrap();
+        assert_eq!(reply.status, 200, "{}", reply.text);
+        reply.json
+    };
+    let create = async |id| send(id, Method::POST, "", json!({ "name": "t-1" })).await;
+    assert_eq!(create(1).await, create(1).await);
+    send(2, Method::DELETE, "/t-1", Value::Null).await;
+    create(3).await;
+    send(2, Method::DELETE, "/t-1", Value::Null).await;
+    for _ in 0..2 {
+        send(4, Method::POST, "/t-1/auth/rotate", Value::Null).await;
+    }
+    let described = ask(&service.cells.voters[0][0], root, "GET ~/t-1", Value::Null).await;
+    assert_eq!(
+        described.json["result"]["token_generation"], 1,
+        "{}",
+        described.text
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
