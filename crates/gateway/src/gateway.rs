@@ -295,7 +295,9 @@ impl Gateway {
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;
             let _permit = self.admission.enter(head)?;
             if caller.has_signed_token() && !self.health.has_caught_up() {
-                Box::pin(self.check_token_after_start(caller, head)).await?;
+                Box::pin(self.wait_for_catalogue(head)).await?;
+                caller.clear_cached_rights();
+                caller.check_not_revoked()?;
             }
             if caller.template().is_some() {
                 on_first_use(self, caller, head).await?;
@@ -327,20 +329,17 @@ impl Gateway {
         response
     }
 
-    /// Checks a signed token again once a voter that has just started has applied its log.
+    /// Waits until a voter that has just started has applied its log. Call this before a signed token is judged.
     ///
     /// The request would otherwise wait for the election, and then run with permissions from before a revocation or a suspension.
-    async fn check_token_after_start(
-        &self,
-        caller: &Caller<'_>,
-        head: &Parts,
-    ) -> Result<(), Failure> {
+    pub async fn wait_for_catalogue(&self, head: &Parts) -> Result<(), Failure> {
+        if self.health.has_caught_up() {
+            return Ok(());
+        }
         // A malformed header is refused where the request's options are read.
         let options = RequestOptions::read_open_ended(&head.headers);
         let limit = options.map_or(Duration::ZERO, |it| it.deadline.remaining() / 4 * 3);
-        self.health.wait_for_leader(limit).await?;
-        caller.clear_cached_rights();
-        caller.check_not_revoked()
+        self.health.wait_for_leader(limit).await
     }
 
     /// Adds a response to the load of the request's database, if this node can resolve that database.

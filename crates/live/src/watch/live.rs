@@ -52,7 +52,11 @@ pub(crate) async fn live(gateway: Shared, path: NamePath, request: Request) -> R
     let work = begin(&gateway, caller, path, upgrade, &head, &credential);
     if awaits_token {
         let counted = gateway.metrics.begin(Route::Live);
-        let response = Box::pin(work).await.unwrap_or_else(|it| refusal(&it));
+        let work = Box::pin(async {
+            gateway.wait_for_catalogue(&head).await?;
+            work.await
+        });
+        let response = work.await.unwrap_or_else(|it| refusal(&it));
         counted.answered(response.status().as_u16());
         return gateway.with_served_by(response);
     }

@@ -57,6 +57,7 @@ pub(crate) async fn open_user_socket(
         let app = gateway.apps.find(&variables(path)?)?;
         let upgrade = upgrade?;
         if !has_token {
+            gateway.wait_for_catalogue(&head).await?;
             let permit = gateway.sockets.take(SUBSCRIBER_BYTES)?;
             // The database name stays empty until the token arrives. No source is searched for before then.
             let watches = Watches::new(&gateway, String::new(), ValueForm::Exact);
