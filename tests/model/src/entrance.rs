@@ -82,7 +82,8 @@ impl Entrance {
                 return Reply::new(answer, hrana_results(main.unwrap_or(json)));
             }
         };
-        if items(results).next().is_none() {
+        // A retry has none if the first answer was not kept.
+        if items(results).next().is_none() && !answer.is_repeated() {
             return Err(ApiError::Strange(format!("these are no results: {json}")));
         }
         let results = items(results).map(|it| rows(&it["results"]));

@@ -70,21 +70,24 @@ impl fmt::Display for Report {
                 .keys()
                 .try_for_each(|fault| write!(f, "{:5}", self.pair(fault, operation)))?;
         }
-        let mut missing = 0;
-        for fault in self.faults.keys() {
-            let never = operations.iter().filter(|it| self.pair(fault, it) == 0);
-            let never = Vec::from_iter(never.map(String::as_str));
-            missing += never.len();
-            match never.len() {
-                0 => {}
-                count if count == operations.len() => {
-                    write!(f, "\n{fault} never met an operation")?
-                }
-                _ => write!(f, "\n{fault} never met {}", never.join(", "))?,
+        let (begun, unused): (Vec<_>, Vec<_>) = (operations.iter().map(String::as_str))
+            .partition(|it| self.operations.contains_key(*it));
+        if !unused.is_empty() {
+            write!(f, "\nnever begun: {}", unused.join(", "))?;
+        }
+        let mut occurred = 0;
+        for (fault, count) in &self.faults {
+            let never =
+                Vec::from_iter(begun.iter().copied().filter(|it| self.pair(fault, it) == 0));
+            occurred += begun.len() - never.len();
+            if *count == 0 {
+                write!(f, "\n{fault} was never injected")?;
+            } else if !never.is_empty() {
+                write!(f, "\n{fault} never met {}", never.join(", "))?;
             }
         }
         let all = operations.len() * self.faults.len();
-        writeln!(f, "\n{} of {all} pairs occurred", all - missing)?;
+        writeln!(f, "\n{occurred} of {all} pairs occurred")?;
         self.events
             .iter()
             .try_for_each(|(event, count)| writeln!(f, "{event}: {count}"))

@@ -39,7 +39,7 @@ struct Args {
     /// Give the voters backups, which that workload restores
     #[arg(long, requires = "model")]
     backups: bool,
-    /// Limit that workload to these operations and faults, by the names in its report
+    /// Limit that workload to these operations and faults, by the names in its report; writes, reads and edits always remain
     #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "model")]
     only: Vec<String>,
     /// Simulate several cells, with moves, copies on demand and parents
