@@ -1,7 +1,8 @@
 //! Applies patches to libSQL's source.
 //!
-//! A patch is not a diff, which would hold lines of SQLite. It begins with its reason in prose. Each edit then has one line
-//! that names a function or struct and a few words in it, followed by our code:
+//! A patch is not a diff, which would hold lines of SQLite. It begins with its reason in prose, and then a line such as
+//! `Fixed in SQLite: 3.47.1` or `Fixed in SQLite: none`. Each edit then has one line that names a function or struct and a few
+//! words in it, followed by our code:
 //!
 //! ```text
 //! @ NAME before `words`                 inserts the code above the line that has the words
@@ -42,10 +43,15 @@ pub(crate) fn apply(source: &str, patches: &[(String, String)]) -> Result<String
     let declarations = declarations(source);
     let mut edits = Vec::new();
     for (file, text) in patches {
-        let (_reason, body) = text
+        let (reason, body) = text
             .split_once("\n@ ")
             .filter(|(reason, _)| !reason.starts_with('@'))
             .ok_or_else(|| format!("{file} needs a reason, and then at least one edit"))?;
+        if !reason.contains("\nFixed in SQLite: ") {
+            return Err(format!(
+                "{file} needs a line \"Fixed in SQLite: \" with a release or \"none\" after its reason"
+            ));
+        }
         for part in body.split("\n@ ") {
             let (header, code) = part.split_once('\n').unwrap_or((part, ""));
             let edit = locate(source, &declarations, header, code.trim_end())
@@ -156,10 +162,18 @@ mod tests {
         "static int *one(){\n  a(); b();\n  a();\n}\nstatic void two(){\n  b(); c();\n}\n";
 
     fn patched(edits: &str) -> Result<String, String> {
-        super::apply(
-            SOURCE,
-            &[("x.patch".into(), format!("A reason.\n\n{edits}"))],
-        )
+        let text = format!("A reason.\n\nFixed in SQLite: none\n\n{edits}");
+        super::apply(SOURCE, &[("x.patch".into(), text)])
+    }
+
+    #[test]
+    fn a_patch_must_say_which_sqlite_has_the_fix() {
+        let text = "A reason.\n\n@ two after `b()`\nx();\n";
+        let error = super::apply(SOURCE, &[("x.patch".into(), text.into())]).expect_err(text);
+        assert!(
+            error.contains("x.patch") && error.contains("Fixed in SQLite"),
+            "{error}"
+        );
     }
 
     #[test]
