@@ -2,10 +2,12 @@
 //!
 //! The check is conservative: anything other than SELECT or VALUES, optionally after a WITH clause, counts as a write.
 
-use super::{Token, TokenKind, begins_with_any, tokens};
+use super::{Token, TokenKind, tokens};
 
 const READS: &[&str] = &["SELECT", "VALUES"];
-const WRITES: &[&str] = &["INSERT", "REPLACE", "UPDATE", "DELETE"];
+const WRITES: &[&str] = &[
+    "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "ALTER", "DROP",
+];
 
 /// Whether all statements of this text certainly only read.
 pub fn only_reads(sql: &str) -> bool {
@@ -16,35 +18,30 @@ pub fn only_reads(sql: &str) -> bool {
     is_closed && tokens.split(|token| token.ends_statement).all(is_read)
 }
 
-/// Whether the first word of a text shows that it writes.
+/// Whether the verb of a text's first statement shows that it writes.
 pub fn begins_with_write(sql: &str) -> bool {
-    begins_with_any(
-        sql,
-        &[
-            "INSERT", "UPDATE", "DELETE", "REPLACE", "CREATE", "ALTER", "DROP",
-        ],
-    )
+    verb(tokens(sql)).is_some_and(|verb| verb.is_any(WRITES))
 }
 
 /// Whether one statement only reads. An empty one does.
 fn is_read(statement: &[Token<'_>]) -> bool {
-    let Some(first) = statement.first() else {
-        return true;
-    };
+    statement.is_empty() || verb(statement.iter().copied()).is_some_and(|verb| verb.is_any(READS))
+}
+
+/// Returns a statement's first word, or the word behind its `WITH` clause.
+fn verb<'t>(mut rest: impl Iterator<Item = Token<'t>>) -> Option<Token<'t>> {
+    let first = rest.next()?;
     if !first.is("WITH") {
-        return first.is_any(READS);
+        return Some(first);
     }
-    // The verb follows the parentheses of the common table expressions.
-    let mut depth = 0_usize;
-    let verb = statement.iter().find(|token| {
-        if token.is("(") {
-            depth += 1;
-        } else if token.is(")") {
-            depth = depth.saturating_sub(1);
-        }
-        depth == 0 && (token.is_any(READS) || token.is_any(WRITES))
-    });
-    verb.is_some_and(|verb| verb.is_any(READS))
+    // A list of columns is followed by AS, and a table's definition by a comma or the verb. A table may be named `replace`.
+    let (mut depth, mut has_closed) = (0_usize, false);
+    rest.find(|token| {
+        let is_verb = has_closed && !token.is_any(&["AS", ","]);
+        depth = (depth + usize::from(token.is("("))).saturating_sub(usize::from(token.is(")")));
+        has_closed = depth == 0 && token.is(")");
+        is_verb
+    })
 }
 
 #[cfg(test)]
@@ -52,11 +49,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_write_is_known_by_its_verb() {
+        for sql in [
+            "/* new */ create TABLE t (a)",
+            "WITH q(a) AS (SELECT 1) INSERT INTO t SELECT * FROM q",
+        ] {
+            assert!(begins_with_write(sql), "{sql}");
+        }
+        for sql in [
+            "",
+            "PRAGMA optimize",
+            "WITH replace AS (SELECT 1) SELECT * FROM replace",
+        ] {
+            assert!(!begins_with_write(sql), "{sql}");
+        }
+    }
+
+    #[test]
     fn what_may_write_is_not_taken_for_a_read() {
         for read in [
             "SELECT 1",
             " -- a comment\n select a from t; ;",
             "VALUES (1), (2)",
+            "WITH a AS (SELECT 1), replace(x) AS NOT MATERIALIZED (SELECT 2) SELECT * FROM replace",
             "SELECT 'a; DELETE FROM t', \"b;\" FROM t /* ; DROP TABLE t */; SELECT 2",
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT replace(i, 1, 2) FROM n",
             "",
