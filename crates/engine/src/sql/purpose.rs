@@ -7,7 +7,7 @@ use super::RunOptions;
 use crate::ffi::Prepared;
 
 /// Migration tools record their work in a table of whose name one part begins with one of these words.
-const MIGRATION_TABLES: [&str; 2] = ["migration", "alembic_version"];
+const MIGRATION_TABLES: [&str; 3] = ["migration", "efmigration", "alembic_version"];
 /// The command for a full-text index stands within so many tokens of its `INSERT`.
 const COMMAND_TOKENS_MAX: usize = 200;
 
@@ -54,7 +54,7 @@ impl Purpose {
 }
 
 pub(super) fn is_migration_table(name: &str) -> bool {
-    // A part follows a sign, as in `knex_migrations`, or has a capital, as in `__EFMigrationsHistory`.
+    // A part follows a sign, as in `knex_migrations`, or has a capital, as in `DbMigrations`.
     let begins_part = |at: usize, found: &[u8]| {
         !name[..at].ends_with(char::is_alphabetic)
             || (found[0].is_ascii_uppercase() && found[1].is_ascii_lowercase())
@@ -122,7 +122,7 @@ mod tests {
         for name in [
             "MIGRATIONS",
             "d1_migrations",
-            "__EFMigrationsHistory",
+            "__efmigrationshistory",
             "dbMigration",
             "emigration_migrations",
             "alembic_version",

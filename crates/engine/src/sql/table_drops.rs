@@ -25,8 +25,9 @@ use crate::ffi::{self, Code, Connection};
 const CHILDREN: &CStr = c"
     SELECT t.name FROM sqlite_schema t, pragma_foreign_key_list(t.name, 'main') k
     WHERE t.type = 'table' AND t.rootpage > 0 AND lower(k.\"table\") = ?1";
-const TRIGGERS: &CStr =
-    c"SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = ?1";
+const TRIGGERS: &CStr = c"
+    SELECT sql FROM (SELECT * FROM sqlite_schema UNION ALL SELECT * FROM sqlite_temp_schema)
+    WHERE type = 'trigger' AND lower(tbl_name) = ?1";
 
 /// The effects of a transaction's `DROP TABLE` statements so far. Table names are in lower case.
 #[derive(Clone, Debug, Default)]

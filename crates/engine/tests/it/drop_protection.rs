@@ -112,6 +112,17 @@ fn a_temporary_table_is_not_taken_for_the_stored_one_of_its_name() {
 }
 
 #[test]
+fn the_check_follows_temporary_triggers() {
+    let sql = "CREATE TABLE note AS SELECT 1 AS id; CREATE TEMP TRIGGER sweep AFTER DELETE ON post BEGIN DELETE FROM note; END;
+        DROP TABLE room; DROP TABLE post;";
+    assert!(
+        rooms(true)
+            .refused(sql)
+            .contains(r#"deletes rows of "note""#)
+    );
+}
+
+#[test]
 fn the_check_follows_savepoints() {
     for (sql, is_refused) in [
         (
