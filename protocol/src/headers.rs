@@ -41,6 +41,8 @@ pub const CRC_HEADER: &str = "tidemark-guard";
 pub const FAILURE: &str = "tidemark-failure";
 /// `true` if the response is replayed from an earlier attempt of the same request.
 pub const REPEATED: &str = "tidemark-repeated";
+/// On a forwarded request: `true` if a node has chosen its id, so that the client expects no replayed answer.
+pub const ASSIGNED_ID: &str = "tidemark-assigned-id";
 /// On a request between voters: the voter that it is meant for.
 pub const VOTER: &str = "tidemark-voter";
 /// On a request between voters: the receiver's incarnation, according to the sender's membership.

@@ -88,7 +88,9 @@ async fn run(gateway: &D1Gateway, database: Result<String, Failure>, request: Re
                 let mut response = envelope::json(StatusCode::OK, Body::from(answer.results));
                 envelope::note_delivered(&mut response, answer.delivered);
                 envelope::note_lease(&mut response, answer.lease);
-                if options.ticket.is_some() {
+                if answer.repeated {
+                    envelope::note_repeated(&mut response, &answer.bookmark);
+                } else if options.ticket.is_some() {
                     envelope::note_bookmark(&mut response, &answer.bookmark);
                 }
                 if session {

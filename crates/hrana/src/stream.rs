@@ -21,6 +21,7 @@ use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
+    headers,
 };
 use tidemark_router::outcome::await_outcome;
 
@@ -424,7 +425,14 @@ impl<'r> Stream<'r> {
                 }
                 let mut results = split_results(&answer.results, count);
                 if results.is_empty() {
-                    // An earlier try took effect, and its answer was too long to keep.
+                    // An earlier try took effect, and its answer was not kept. Only a client that sent its own id expects that.
+                    let has = |name| self.headers.contains_key(name);
+                    if answer.repeated && (!has(headers::REQUEST_ID) || has(headers::ASSIGNED_ID)) {
+                        let text = "the write was committed, but its results were lost: do not send it again";
+                        return Ok(Err(
+                            self.record_failure(&Failure::new(FailureKind::Unknown, text))
+                        ));
+                    }
                     results = vec![Bytes::from_static(EMPTY_RESULT.as_bytes()); count];
                 }
                 Ok(Ok(results))

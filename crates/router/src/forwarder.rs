@@ -435,8 +435,10 @@ impl Forwarder {
         out.remove(ORIGIN);
         out.remove(SEC_FETCH_SITE);
         let plain = |text: String| HeaderValue::try_from(text).expect("plain ASCII");
-        if let Some(request) = request {
-            out.insert(REQUEST_ID, plain(request.to_string()));
+        if let Some(request) = request
+            && out.insert(REQUEST_ID, plain(request.to_string())).is_none()
+        {
+            out.insert(headers::ASSIGNED_ID, HeaderValue::from_static("true"));
         }
         out.insert(FORWARDED_BY, plain(self.id.to_string()));
         let region = self.directory.secret().sign(self.region.as_str());

@@ -194,3 +194,16 @@ async fn request_that_only_the_primary_can_do_is_passed_on_with_its_session() {
     let error = got.json()["error"].as_str().unwrap_or_default().to_owned();
     assert!(error.starts_with("Network connection lost."), "{error}");
 }
+
+/// Without this mark, a node that has repeated a forwarded write would pass empty results on to a Worker as a success.
+#[tokio::test]
+async fn replayed_answer_is_marked() {
+    let server = Server::leading().await;
+    server
+        .node
+        .script([Reply::Answer(RESULTS.into()), Reply::Repeat("[]".into())]);
+    for mark in [None, Some("true")] {
+        let got = server.post("/d1/shop/query", SELECT).await;
+        assert_eq!(got.header("tidemark-repeated"), mark);
+    }
+}

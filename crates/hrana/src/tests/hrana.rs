@@ -135,6 +135,26 @@ async fn a_commit_of_unknown_outcome_does_not_look_like_a_rollback() {
     assert_eq!(server.node.executed().len(), 2);
 }
 
+/// A node repeats a forwarded request whose answer it has lost. The client must not take the repetition's lack of rows for the result.
+#[tokio::test]
+async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id() {
+    let leader = Server::leading().await;
+    let follower = Server::replica_of(&leader.base).await;
+    let body = json!({ "requests": [execute("DELETE FROM t RETURNING *")] }).to_string();
+    for (id, code) in [
+        (None, json!("OUTCOME_UNKNOWN")),
+        (Some("00000000-0000-4000-8000-000000000007"), Value::Null),
+    ] {
+        leader.node.script([Reply::Repeat("[]".into())]);
+        let mut ask = follower.post("/db/shop/v2/pipeline", body.clone());
+        if let Some(id) = id {
+            ask = ask.header("tidemark-request-id", id);
+        }
+        let answer = ask.await.json();
+        assert_eq!(answer["results"][0]["error"]["code"], code, "{answer}");
+    }
+}
+
 /// A retry of a request counts each of its parts once, because each part has a stable id of its own.
 #[tokio::test]
 async fn the_parts_of_a_request_have_names_that_follow_from_its_own() {
