@@ -84,11 +84,13 @@ impl<'a> Client<'a> {
     pub(super) async fn maybe_try_again(
         &self,
         database: &Rc<Database>,
-        statements: Vec<String>,
+        mut statements: Vec<String>,
     ) -> Result<(), Violation> {
-        if statements.is_empty() || self.random.one_in(3) {
+        if self.random.one_in(3) {
             return Ok(());
         }
+        // A replica could answer statements that only read from an earlier state.
+        statements.push(TOUCH.to_owned());
         let way = Way::By(self.choose_entrance());
         self.write_alone(database, way, Work::Sql(None, statements))
             .await
