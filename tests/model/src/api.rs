@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use hyper::header::HeaderValue;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tidemark_checker::Entry;
@@ -217,6 +218,11 @@ impl Answer {
         let served_by = self.header(headers::SERVED_BY)?;
         let node = served_by.rsplit('/').next();
         Ok(node.unwrap_or_default().to_owned())
+    }
+
+    pub(crate) fn mark_repeated(&mut self) {
+        self.headers
+            .insert(headers::REPEATED, HeaderValue::from_static("true"));
     }
 
     pub fn is_repeated(&self) -> bool {

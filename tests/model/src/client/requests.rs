@@ -146,7 +146,15 @@ impl Client<'_> {
             true => request.clone().within(LONG_DEADLINE),
             false => request.clone(),
         };
-        let answer = self.run.api.ask(url, request).await;
+        let has_old_nodes = self.run.cluster.has_old_nodes();
+        let mut answer = self.run.api.ask(url, request).await;
+        // Release 0.4.0 does not tell a binding that an answer is repeated.
+        if let Ok(answer) = &mut answer
+            && has_old_nodes
+            && answer.body == "[]"
+        {
+            answer.mark_repeated();
+        }
         // libSQL's protocol and jobs have their errors in a successful answer.
         let text = match &answer {
             Ok(answer) if !answer.json.is_null() => String::from_utf8_lossy(&answer.body),
