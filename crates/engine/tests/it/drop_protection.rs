@@ -105,7 +105,7 @@ fn a_temporary_table_is_not_taken_for_the_stored_one_of_its_name() {
     for sql in [
         &format!("{hide}{REBUILD} INSERT INTO main.post SELECT * FROM temp.post; DROP TABLE post;"),
         &format!("{hide} DROP TABLE room; DROP TABLE main.post;"),
-        "CREATE TEMP TABLE room (id); DROP TABLE room;",
+        "CREATE TEMP TABLE room (id); DROP TABLE room; INSERT INTO room VALUES (3);",
     ] {
         rooms(true).commit(sql);
     }

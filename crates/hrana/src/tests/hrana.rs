@@ -145,6 +145,7 @@ async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id(
         (None, json!("OUTCOME_UNKNOWN")),
         (Some("00000000-0000-4000-8000-000000000007"), Value::Null),
     ] {
+        follower.node.script([Reply::Forward]);
         leader.node.script([Reply::Repeat("[]".into())]);
         let mut ask = follower.post("/db/shop/v2/pipeline", body.clone());
         if let Some(id) = id {
