@@ -25,6 +25,13 @@ pub fn is_suspension(failure: &Failure) -> bool {
     failure.message.contains(SUSPENDED)
 }
 
+/// Returns the error for a step that would begin to write in a transaction which an earlier try of its request has committed.
+pub fn committed_by_earlier_try() -> Failure {
+    Failure::bad_request(
+        "an earlier try of this request committed the transaction: it is not done again",
+    )
+}
+
 impl Failure {
     /// Returns the error for a token without the permission `right`. It does not reveal whether the database exists.
     pub fn lacks(right: Right) -> Self {

@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use tidemark_protocol::failure_texts::committed_by_earlier_try;
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
 use tidemark_protocol::render::RowShape;
 use tidemark_protocol::{Failure, FailureKind, RequestId, Statement};
@@ -234,6 +235,11 @@ impl Stream<'_> {
             Ok(StepResult::OutOfOrder) => {
                 self.is_mid_step = false;
                 Err(Stop::Failed(baton_reused()))
+            }
+            Ok(StepResult::Refused { failure, .. }) | Err(failure)
+                if failure == committed_by_earlier_try() =>
+            {
+                Err(Stop::results_lost())
             }
             Err(failure) if self.may_have_moved(&failure) && !self.wrote => {
                 Err(Stop::Failed(failure))

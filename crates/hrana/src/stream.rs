@@ -67,7 +67,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) enum Stop {
     /// Nothing happened, and the leader must run the whole request.
     Forward(Why),
-    /// Nothing happened, and the whole request fails.
+    /// The whole request fails. Nothing happened, unless the failure says that the outcome is unknown.
     Failed(Failure),
     /// The database moved to another cell after this request wrote, so [`super::resume_after_move`] must finish the request. Holds the
     /// outcomes so far of the current batch or sequence.
@@ -75,6 +75,13 @@ pub(super) enum Stop {
 }
 
 impl Stop {
+    /// Ends the retry of a request whose first try has committed, if the results are lost. An error of only one statement would report
+    /// the later ones as skipped or undone, although they may have committed too.
+    pub(super) fn results_lost() -> Self {
+        let text = "an earlier try of this request has committed, but its results are lost";
+        Self::Failed(Failure::new(FailureKind::Unknown, text))
+    }
+
     /// Attaches the outcomes of the steps that ran before the stop.
     pub(super) fn after(self, done: &[Outcome]) -> Self {
         match self {
@@ -428,10 +435,7 @@ impl<'r> Stream<'r> {
                     // An earlier try took effect, and its answer was not kept. Only a client that sent its own id expects that.
                     let has = |name| self.headers.contains_key(name);
                     if answer.repeated && (!has(headers::REQUEST_ID) || has(headers::ASSIGNED_ID)) {
-                        let text = "the write was committed, but its results were lost: do not send it again";
-                        return Ok(Err(
-                            self.record_failure(&Failure::new(FailureKind::Unknown, text))
-                        ));
+                        return Err(Stop::results_lost());
                     }
                     results = vec![Bytes::from_static(EMPTY_RESULT.as_bytes()); count];
                 }

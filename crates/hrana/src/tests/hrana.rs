@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tidemark_protocol::failure_texts::committed_by_earlier_try;
 use tidemark_protocol::interactive::{Action, EndReason, StepResult};
 use tidemark_protocol::{Failure, FailureKind, ReadContract};
 use tidemark_test_gateway::double::{Reply, answer, bookmark};
@@ -141,9 +142,9 @@ async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id(
     let leader = Server::leading().await;
     let follower = Server::replica_of(&leader.base).await;
     let body = json!({ "requests": [execute("DELETE FROM t RETURNING *")] }).to_string();
-    for (id, code) in [
-        (None, json!("OUTCOME_UNKNOWN")),
-        (Some("00000000-0000-4000-8000-000000000007"), Value::Null),
+    for (id, status) in [
+        (None, 424),
+        (Some("00000000-0000-4000-8000-000000000007"), 200),
     ] {
         follower.node.script([Reply::Forward]);
         leader.node.script([Reply::Repeat("[]".into())]);
@@ -151,9 +152,23 @@ async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id(
         if let Some(id) = id {
             ask = ask.header("tidemark-request-id", id);
         }
-        let answer = ask.await.json();
-        assert_eq!(answer["results"][0]["error"]["code"], code, "{answer}");
+        let got = ask.await;
+        assert_eq!(got.status.as_u16(), status, "{}", got.text());
     }
+}
+
+#[tokio::test]
+async fn retry_of_a_committed_transaction_is_not_reported_as_undone() {
+    let server = Server::leading().await;
+    server.node.script_steps([
+        Ok(StepResult::Answer(answer(results(0)))),
+        Err(committed_by_earlier_try()),
+    ]);
+    let requests = ["BEGIN", "DELETE FROM t", "COMMIT"].map(execute);
+    let body = json!({ "requests": requests });
+    let got = server.post("/db/shop/v2/pipeline", body.to_string()).await;
+    assert_eq!(got.status.as_u16(), 424, "{}", got.text());
+    assert_eq!(got.json()["code"], "OUTCOME_UNKNOWN");
 }
 
 /// A retry of a request counts each of its parts once, because each part has a stable id of its own.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidemark_engine::{Control, ReadError, ReadPermit};
 use tidemark_host::Deadline;
+use tidemark_protocol::failure_texts::committed_by_earlier_try;
 use tidemark_protocol::interactive::{EndReason, Mode, Run};
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term};
@@ -291,8 +292,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             return Ok(position);
         }
         self.await_earlier_commit().await?;
-        let text = "an earlier try of this request committed the transaction: it is not done again";
-        Err(Failure::bad_request(text))
+        Err(committed_by_earlier_try())
     }
 
     /// Waits for the outcome of a COMMIT that an earlier try proposed. It must not be reported as committed before then.
