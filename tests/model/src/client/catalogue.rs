@@ -122,9 +122,16 @@ impl Client<'_> {
             self.run.cluster.unix_ms(),
             template.settings.borrow().inherited(),
         );
-        self.settle(None, async |url| self.send(url, &request).await)
-            .await?
-            .result?;
+        let settled = self
+            .settle(None, async |url| self.send(url, &request).await)
+            .await?;
+        // A template is read from the history, as for any copy.
+        if let Err(refusal) = settled.result {
+            if settled.was_in_doubt {
+                self.give_up(&name);
+            }
+            return self.check_gap(refusal);
+        }
         let description = self
             .demand(&ApiRequest::look_at(&name).linearizable())
             .await?;
