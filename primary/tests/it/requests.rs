@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use tidemark_catalogue::answers::already_answered;
 use tidemark_host::TempDir;
-use tidemark_protocol::{FailureKind, Lists, Names, Operation, RequestId, Value};
+use tidemark_primary::Primary;
+use tidemark_protocol::node::Outcome;
+use tidemark_protocol::{DatabaseId, FailureKind, Lists, Names, Operation, RequestId, Value};
 
 use crate::calls::Operations;
 use crate::harness::{create, named, request, rows, run, start};
@@ -129,6 +132,14 @@ async fn repeated_request_whose_answer_was_too_long_to_keep_has_an_empty_result(
     primary.stop().await;
 }
 
+/// Checks that the leader does not run a deletion again, and has the first answer, which the gateway then replays.
+async fn check_deleted_before(primary: &Primary, database: DatabaseId, id: Option<RequestId>) {
+    let retried = primary.delete(database, id).await;
+    assert_eq!(retried.err(), Some(already_answered()));
+    let first = primary.first_answer(id.unwrap()).await.unwrap();
+    assert!(matches!(first.unwrap().outcome, Outcome::Deleted));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
     let directory = TempDir::new().unwrap();
@@ -137,22 +148,22 @@ async fn repeated_delete_spares_a_newer_database_of_the_same_name() {
     let id = Some(RequestId::from_bytes([8; 16]));
     primary.delete(old, id).await.unwrap();
     let new = create(&primary, "shop").await;
-    primary.delete(new, id).await.unwrap();
+    check_deleted_before(&primary, new, id).await;
     assert_eq!(primary.resolve("shop"), Some(new));
     primary.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repeated_delete_succeeds_and_another_finds_nothing() {
+async fn repeated_delete_has_its_first_answer_and_another_finds_nothing() {
     let directory = TempDir::new().unwrap();
     let primary = start(directory.path()).await;
     let shop = create(&primary, "shop").await;
     let id = |n| Some(RequestId::from_bytes([n; 16]));
     primary.delete(shop, id(8)).await.unwrap();
-    primary.delete(shop, id(8)).await.unwrap();
+    check_deleted_before(&primary, shop, id(8)).await;
     primary.stop().await;
     let primary = start(directory.path()).await;
-    primary.delete(shop, id(8)).await.unwrap();
+    check_deleted_before(&primary, shop, id(8)).await;
     for other in [id(9), None] {
         let failure = primary.delete(shop, other).await.unwrap_err();
         assert_eq!(failure.kind, FailureKind::NoDatabase, "{failure}");
