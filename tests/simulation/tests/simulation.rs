@@ -141,17 +141,16 @@ fn check_found_with(options: &[&str], point: &str, words: &[&str]) {
 
 #[test]
 fn clusters_that_answer_before_they_commit_are_found() {
-    // Most seeds fail earlier, because their clients cannot go on. Every change of the timing changes which seeds get as far as
-    // a read or a final state that lacks an acknowledged write. The others take up to a minute each, so begin with one that does.
+    // Most seeds fail earlier, because a database is missing that was said to be created. Every change of the timing changes which
+    // seeds get as far as a read that lacks an acknowledged write.
     let shows_lost_write = |seed: u32| {
-        let args = format!("--once --seed {seed} --work 15 --break sabotage::gate");
+        let args = format!(
+            "--model --once --seed {seed} --only Write,Rows,Isolation --break sabotage::gate"
+        );
         let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
-        !succeeded
-            && ["had been acknowledged", "lost: value"]
-                .iter()
-                .any(|it| text.contains(it))
+        !succeeded && text.contains("had been acknowledged")
     };
-    assert!((12..=51).any(shows_lost_write));
+    assert!((1..=80).any(shows_lost_write));
 }
 
 #[test]
