@@ -251,7 +251,7 @@ impl Database {
         };
         verdict.map_err(|wrong| format!("{work} in state {}: {wrong}", state.seq()))?;
         if reply.result.is_ok() {
-            self.check_size(&state.image, &image)?;
+            self.check_size(&image)?;
             // A setting of one client must not damage the database for the others.
             if matches!(work, Work::Sql(Some(_), _)) {
                 let checked = judge.open(&image).run(INTEGRITY_CHECK);
@@ -277,13 +277,16 @@ impl Database {
     }
 
     /// Fails if a transaction has grown the database far beyond its size limit. The owner, who writes during a suspension, may do so.
-    fn check_size(&self, before: &Image, after: &Image) -> Result<(), Violation> {
+    fn check_size(&self, after: &Image) -> Result<(), Violation> {
         let limit = self
             .setting("size_limit")
             .as_u64()
             .filter(|_| !self.is_suspended());
+        // A database that has been above its limit may grow back to that size.
         let allowed = limit.map_or(u64::MAX, |limit| {
-            limit.max(before.used_bytes()) + SIZE_DIFFERENCE_MAX
+            let states = self.states.borrow();
+            let sizes = states.iter().map(|it| it.image.used_bytes());
+            sizes.fold(limit, u64::max) + SIZE_DIFFERENCE_MAX
         });
         let bytes = after.used_bytes();
         ensure!(
