@@ -316,12 +316,17 @@ impl Health for Primary {
     }
 
     async fn wait_for_leader(&self, limit: Duration) -> Result<(), Failure> {
-        let tracker = &self.tracker;
-        tracker.wait_for_leader(limit).await;
-        match tracker.serves() || tracker.other_leader().is_some() || self.election_wait().is_zero()
-        {
+        // A voter remembers its last leader across a restart. That one may be down, and this voter may be elected instead.
+        let is_following = || {
+            self.tracker.other_leader().is_some()
+                && self.consensus.metrics().cell_committed.is_some()
+        };
+        let is_settled =
+            || self.tracker.serves() || is_following() || self.election_wait().is_zero();
+        // The wait for an election may end just after the limit.
+        match poll_until(limit.min(self.election_wait()), is_settled).await || is_settled() {
             true => Ok(()),
-            false => Err(tracker.no_leader()),
+            false => Err(self.tracker.no_leader()),
         }
     }
 

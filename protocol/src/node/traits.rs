@@ -234,7 +234,7 @@ pub trait Health: Send + Sync {
         true
     }
 
-    /// Waits until a voter that has just started serves, or knows another leader. Until then its catalogue may lack what its log has.
+    /// Waits until a voter that has just started serves, or hears from a leader. Until then its catalogue may lack what its log has.
     /// Returns at once if no leader is expected, and fails if one is still expected after `limit`.
     async fn wait_for_leader(&self, limit: Duration) -> Result<(), Failure> {
         let _ = limit;

@@ -6,7 +6,7 @@ use tidemark_protocol::{Right, Rules};
 use super::RunOptions;
 use crate::ffi::Prepared;
 
-/// Migration tools record their work in a table of whose name one part begins with one of these words.
+/// Migration tools record their work in a table whose name has a part that begins with one of these words.
 const MIGRATION_TABLES: [&str; 3] = ["migration", "efmigration", "alembic_version"];
 /// The command for a full-text index stands within so many tokens of its `INSERT`.
 const COMMAND_TOKENS_MAX: usize = 200;
