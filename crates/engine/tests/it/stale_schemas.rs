@@ -336,6 +336,20 @@ fn readers_learn_that_the_first_secure_delete_has_raised_the_format_version() {
 }
 
 #[test]
+fn readers_learn_of_a_new_rank_after_a_rebuild_has_set_the_counter_of_options_back() {
+    let mut node = Node::new();
+    node.commit("CREATE VIRTUAL TABLE f USING fts5(x, y); INSERT INTO f VALUES ('a', 'b'), ('c', 'd'), ('e', 'f')");
+    node.commit("INSERT INTO f (f, rank) VALUES ('rank', 'bm25(1.0, 1.0)')");
+    let search = "SELECT rank FROM f('a')";
+    let before = node.rows(search);
+    // After a lost change of the schema, the writer connects to the table anew.
+    node.lose(LOSSES[0], &["CREATE TABLE t (a)"]);
+    node.commit("INSERT INTO f (f) VALUES ('rebuild')");
+    node.commit("INSERT INTO f (f, rank) VALUES ('rank', 'bm25(9.0, 1.0)')");
+    assert_ne!(node.rows(search), before);
+}
+
+#[test]
 fn the_writer_uses_an_index_that_an_earlier_analyze_found_useless() {
     for renewal in [
         "ANALYZE",
