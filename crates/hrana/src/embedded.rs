@@ -37,7 +37,7 @@ use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{PullResult, PullTarget};
 use tidemark_protocol::{Failure, FailureKind, Operation, RequestId};
 use tidemark_router::forwarder::Outgoing;
-use tidemark_router::{Attempt, ExtraRetry, Routable};
+use tidemark_router::{Attempt, Routable};
 
 use super::address::{database, with_db_in_path};
 use super::refusal;
@@ -149,10 +149,6 @@ impl Routable for PullRequest<'_> {
 
     fn forwarded(&self, response: Response) -> Response {
         response
-    }
-
-    fn extra_retry(&self) -> Option<ExtraRetry> {
-        Some(ExtraRetry::EvenIfForwarded)
     }
 }
 

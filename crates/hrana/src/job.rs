@@ -18,7 +18,7 @@ use tidemark_protocol::{
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::trace;
-use tidemark_router::{Attempt, ExtraRetry, Routable};
+use tidemark_router::{Attempt, Routable};
 
 use super::address::with_db_in_path;
 use super::baton::{self, Baton};
@@ -156,11 +156,6 @@ impl Routable for RoutedJob<'_> {
     fn forwarded(&self, response: Response) -> Reply {
         self.job.note(&response);
         Reply::Http(response)
-    }
-
-    /// Retrying is safe: each statement and transaction is deduplicated by an id derived from the request id.
-    fn extra_retry(&self) -> Option<ExtraRetry> {
-        Some(ExtraRetry::HereIfElected)
     }
 
     fn replica_can_answer(&self, options: &RequestOptions) -> bool {

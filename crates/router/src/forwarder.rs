@@ -1,20 +1,18 @@
 //! Sends a request to the leader, and returns its answer.
 //!
-//! 1. A request is forwarded only once, so that it cannot loop between nodes that disagree about the leader.
+//! 1. A request is forwarded only by the node that its client has asked, so it cannot loop between nodes that disagree about the leader.
 //! 2. The request leaves unchanged, with a CRC, its id (`tidemark-request-id`), the ids of this node (`tidemark-forwarded-by`) and
 //!    its cluster, and the time that is left. It is never sent to an upstream that this node refuses to replicate from. A node of
 //!    another cluster rejects it.
 //! 3. The answer is streamed back unchanged. Between the nodes it may be compressed.
 //! 4. If no node was reached, or the node said that it does not lead, the request certainly did not run
-//!    ([`Forwarded::NotRun`]). The caller may look for the leader again.
+//!    (`SendOutcome::NotRun`). The caller may look for the leader again.
 //! 5. If the other node no longer leads, or no leader is expected, the wait ends when that node stops responding to health probes. A
 //!    node that shuts down gracefully takes no new connections, but answers the requests that it has.
 //! 6. The wait also ends a few seconds after another leader is known, because a link may pass the probes and not the answer.
 //!
-//! What a broken connection means depends on whether the request was already being sent (`withdrawable_body`). A request that may
-//! have run is sent once more, under the same id (`in_doubt`).
+//! What a broken connection means depends on whether the request was already being sent (`withdrawable_body`).
 
-mod in_doubt;
 mod streaming;
 mod to_cell;
 mod unreachable;
@@ -35,7 +33,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_directory::{Directory, PROBE_INTERVAL};
 use tidemark_host::Environment;
@@ -52,9 +49,6 @@ use tower_http::timeout::TimeoutBody;
 use tracing::field::display;
 use tracing::{Instrument, Span, warn};
 
-use self::in_doubt::ForwardError;
-pub(crate) use self::in_doubt::{InDoubt, settles_outcome};
-pub(crate) use self::to_cell::SendOutcome;
 use self::unreachable::UnreachableNodes;
 use self::withdrawable_body::withdrawable;
 use crate::http::envelope::FAULTS;
@@ -152,27 +146,46 @@ impl Upgrades {
     ];
 }
 
-#[derive(Debug)]
-pub enum Forwarded {
+/// The outcome of sending a request to a cell.
+pub(crate) enum SendOutcome {
     Answered(Response),
-    /// The request did not run, so it can be retried at another node. Holds the result to return if no retry succeeds.
+    /// Nothing ran. Retry at once in the given cell. `None` means that the database is unknown to the cell that was tried.
+    Redirect(Option<CellId>),
+    /// Nothing ran. This is the answer if no leader is found.
     NotRun(Result<Response, Failure>),
+    InDoubt(InDoubt),
 }
 
-impl Forwarded {
-    /// Returns the answer for the client, once the search for the leader has ended. If no leader is expected, it asks
-    /// the client to wait for longer than a search takes.
-    pub fn into_answer(self, route: DatabaseRoute<'_>) -> Result<Response, Failure> {
-        match self {
-            Self::Answered(response) => Ok(response),
-            Self::NotRun(outcome) if !route.election_wait().is_zero() => outcome,
-            Self::NotRun(Ok(mut response)) => {
-                let wait = HeaderValue::from(OUTAGE_RETRY_DELAY.as_secs());
-                response.headers_mut().insert(RETRY_AFTER, wait);
-                Ok(response)
-            }
-            Self::NotRun(Err(failure)) => Err(failure.retry_after(OUTAGE_RETRY_DELAY)),
+/// A request that may have run, with the answer to give unless its retry succeeds.
+pub(crate) struct InDoubt {
+    /// The other node's "unknown outcome" response, or this node's failure to get a response.
+    pub(crate) outcome: Result<Response, Failure>,
+    /// The URL of the node that got the request, if it also fails health probes. The retry avoids it.
+    pub(crate) silent: Option<String>,
+}
+
+impl SendOutcome {
+    /// Returns the outcome of a request that may have run, and whose retry may go to the same node.
+    fn in_doubt(outcome: Result<Response, Failure>) -> Self {
+        let silent = None;
+        Self::InDoubt(InDoubt { outcome, silent })
+    }
+}
+
+/// If no leader is expected, makes the answer to a request that has not run ask the client to wait for longer than a search takes.
+pub(crate) fn mark_outage(
+    outcome: Result<Response, Failure>,
+    route: DatabaseRoute<'_>,
+) -> Result<Response, Failure> {
+    match outcome {
+        _ if !route.election_wait().is_zero() => outcome,
+        Ok(mut response) => {
+            let wait = HeaderValue::from(OUTAGE_RETRY_DELAY.as_secs());
+            response.headers_mut().entry(RETRY_AFTER).or_insert(wait);
+            Ok(response)
         }
+        Err(failure) if is_outage(&failure) => Err(failure),
+        Err(failure) => Err(failure.retry_after(OUTAGE_RETRY_DELAY)),
     }
 }
 
@@ -227,32 +240,6 @@ impl Forwarder {
         }
     }
 
-    /// Sends `outgoing` to the leader of `route`, and returns its answer, whatever the status.
-    pub fn forward<'r>(
-        &'r self,
-        route: DatabaseRoute<'r>,
-        outgoing: Outgoing<'r>,
-        options: &'r RequestOptions,
-    ) -> BoxFuture<'r, Result<Forwarded, Failure>> {
-        Box::pin(async move {
-            if options.forwarded {
-                return Err(unavailable(
-                    "the request was forwarded once already, and this node cannot serve it either",
-                ));
-            }
-            let Some(upstream) = route.upstream() else {
-                return Ok(Forwarded::NotRun(Err(unavailable("no primary is known"))));
-            };
-            match self.try_at(&upstream, route, &outgoing, options).await {
-                Ok(forwarded) => Ok(forwarded),
-                Err(ForwardError::Failed(failure)) => Err(failure),
-                Err(ForwardError::InDoubt(doubt)) => {
-                    self.retry_in_doubt(doubt, route, &outgoing, options).await
-                }
-            }
-        })
-    }
-
     /// Sends `outgoing` to `upstream`, once.
     async fn try_at(
         &self,
@@ -260,11 +247,11 @@ impl Forwarder {
         route: DatabaseRoute<'_>,
         outgoing: &Outgoing<'_>,
         options: &RequestOptions,
-    ) -> Result<Forwarded, ForwardError> {
+    ) -> Result<SendOutcome, Failure> {
         let remaining = options.work_deadline()?.limit;
         options.check_age()?;
         if let Err(refusal) = check_accepted(route.node(), upstream) {
-            return Ok(Forwarded::NotRun(Err(refusal)));
+            return Ok(SendOutcome::NotRun(Err(refusal)));
         }
         let (head, body) = (&outgoing.head, &outgoing.body);
         let (effect, id) = (outgoing.effect, outgoing.id);
@@ -309,12 +296,12 @@ impl Forwarder {
                 return if handle.withdraw() || effect == Effect::Reads {
                     self.unreachable.note(upstream, &"it led and is not heard of any more");
                     let failure = unavailable(format!("{upstream} cannot be reached"));
-                    Ok(Forwarded::NotRun(Err(failure)))
+                    Ok(SendOutcome::NotRun(Err(failure)))
                 } else {
                     warn!(%upstream, request, "a node that led is not heard of any more");
                     let failure = unknown(format!("{upstream} no longer leads and did not answer"));
                     let (outcome, silent) = (Err(failure), is_silent.then(|| upstream.to_owned()));
-                    Err(ForwardError::InDoubt(InDoubt { outcome, silent }))
+                    Ok(SendOutcome::InDoubt(InDoubt { outcome, silent }))
                 };
             }
         };
@@ -323,7 +310,7 @@ impl Forwarder {
         }
         match sent {
             Ok(Ok(answer)) => match decode_answer(answer) {
-                Ok(answer) if is_not_leader(&answer) => Ok(Forwarded::NotRun(Ok(answer))),
+                Ok(answer) if is_not_leader(&answer) => Ok(SendOutcome::NotRun(Ok(answer))),
                 Ok(answer) => {
                     trace::answered(&span, answer.status().as_u16());
                     if let Some(ticket) = ticket
@@ -336,18 +323,18 @@ impl Forwarder {
                         warn!(%upstream, request, kind, "a request that was passed on failed there");
                     }
                     if fault == Some(FailureKind::Unknown.name()) {
-                        return Err(ForwardError::in_doubt(Ok(answer)));
+                        return Ok(SendOutcome::in_doubt(Ok(answer)));
                     }
-                    Ok(Forwarded::Answered(answer))
+                    Ok(SendOutcome::Answered(answer))
                 }
                 Err(damaged) => {
                     warn!(%upstream, %damaged, ?effect, "an answer is not what was sent");
                     if effect == Effect::Reads {
                         let failure = unavailable(format!("the answer of {upstream} was damaged"));
-                        Ok(Forwarded::NotRun(Err(failure)))
+                        Ok(SendOutcome::NotRun(Err(failure)))
                     } else {
                         let text = format!("the answer of {upstream} was damaged: {damaged}");
-                        Err(ForwardError::in_doubt(Err(unknown(text))))
+                        Ok(SendOutcome::in_doubt(Err(unknown(text))))
                     }
                 }
             },
@@ -359,19 +346,18 @@ impl Forwarder {
                 if unsent || effect == Effect::Reads {
                     self.unreachable.note(upstream, &error);
                     let failure = unavailable(format!("{upstream} cannot be reached"));
-                    Ok(Forwarded::NotRun(Err(failure)))
+                    Ok(SendOutcome::NotRun(Err(failure)))
                 } else {
                     let cause = error.io_kind();
                     warn!(%upstream, request, %error, ?cause, "request was not passed on well");
                     let text = format!("the connection to {upstream} broke");
-                    Err(ForwardError::in_doubt(Err(unknown(text))))
+                    Ok(SendOutcome::in_doubt(Err(unknown(text))))
                 }
             }
-            Err(_) if handle.withdraw() || effect == Effect::Reads => Err(deadline_passed().into()),
-            Err(_) => {
-                let text = format!("{upstream} did not answer by the deadline");
-                Err(unknown(text).into())
-            }
+            Err(_) if handle.withdraw() || effect == Effect::Reads => Err(deadline_passed()),
+            Err(_) => Err(unknown(format!(
+                "{upstream} did not answer by the deadline"
+            ))),
         }
     }
 

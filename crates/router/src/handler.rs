@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tidemark_protocol::{Failure, FailureKind, Node, RequestId};
 
 use super::forwarder::{Effect, Outgoing, is_outage};
-use super::{Attempt, DatabaseRoute, ExtraRetry, Routable};
+use super::{Attempt, DatabaseRoute, Routable};
 use crate::http::options::RequestOptions;
 
 type WorkFuture<'r> = BoxFuture<'r, Result<Attempt<Response>, Failure>>;
@@ -155,10 +155,6 @@ impl<const NEEDS_LEADER: bool> Routable for Handler<'_, NEEDS_LEADER> {
 
     fn forwarded(&self, response: Response) -> Self::Output {
         Ok(response)
-    }
-
-    fn extra_retry(&self) -> Option<ExtraRetry> {
-        (self.effect == Effect::Reads).then_some(ExtraRetry::AnyForwardingFailure)
     }
 
     fn settles_outcome(output: &Self::Output, _: &RequestOptions) -> bool {

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 pub use self::access::Access;
 use self::forwarder::{Forwarder, Outgoing};
 use self::http::options::RequestOptions;
-use self::search::{Cells, Search};
+use self::search::Search;
 
 /// The route from this node to the leader of a database.
 #[derive(Clone, Copy)]
@@ -71,12 +71,8 @@ pub trait Routable: Send {
         true
     }
 
-    fn extra_retry(&self) -> Option<ExtraRetry> {
-        None
-    }
-
-    /// Whether to send the request on, under the client's id, if its outcome here is unknown and another node takes the lead. A
-    /// successful status must then prove that the request has committed.
+    /// Whether to retry the request, under the client's id, if its outcome at this node is unknown. A successful status must then prove
+    /// that the request has committed.
     fn is_sent_on_in_doubt(&self) -> bool {
         false
     }
@@ -109,18 +105,6 @@ pub enum Attempt<T> {
     InCell(CellId),
 }
 
-/// An additional condition under which a request is retried in a cluster of one cell.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ExtraRetry {
-    /// Wait and retry here even if another node forwarded the request. Normally that node looks for the leader.
-    EvenIfForwarded,
-    /// Wait and start over after every failure to forward. The request must only read.
-    AnyForwardingFailure,
-    /// Retry locally if the outcome of forwarding is unknown and this node has since been elected. The first try can make no more
-    /// progress, and the retry uses the same generated request id, so it is deduplicated.
-    HereIfElected,
-}
-
 impl<'r> DatabaseRoute<'r> {
     /// Runs `request` here or at the leader. The crate's documentation has the steps.
     pub async fn run<R: Routable>(
@@ -129,24 +113,17 @@ impl<'r> DatabaseRoute<'r> {
         options: &RequestOptions,
     ) -> Result<R::Output, Failure> {
         let begun = Instant::now();
-        let cells = match self.directory().is_needed() {
-            true => Cells::Several {
-                held: self.cell_if_held(),
-            },
-            false => Cells::One,
-        };
-        let is_searching = cells != Cells::One && self.database.is_some();
         let options = RequestOptions {
-            is_searching,
+            is_searching: self.is_searching(),
             ..*options
         };
-        let tries_here = match cells {
-            Cells::One => !(R::NEEDS_LEADER && self.upstream().is_some()),
-            Cells::Several { held } => {
-                self.caller.clear_cached_rights();
-                held.is_some() && !R::NEEDS_LEADER && !options.forwarded
-            }
-        };
+        // A request that was forwarded to one of several cells is for that cell's leader alone.
+        let tries_here = !R::NEEDS_LEADER
+            && (!self.directory().is_needed()
+                || (!options.forwarded && self.cell_if_held().is_some()));
+        if options.is_searching {
+            self.caller.clear_cached_rights();
+        }
         let mut first = None;
         if tries_here {
             match request.run_here(&options).await {
@@ -154,7 +131,7 @@ impl<'r> DatabaseRoute<'r> {
                 tried => first = Some(tried),
             }
         }
-        Search::boxed(self, request, options, cells, begun, first).await
+        Search::boxed(self, request, options, begun, first).await
     }
 
     pub fn in_cell(self, cell: CellId) -> Self {
@@ -168,6 +145,11 @@ impl<'r> DatabaseRoute<'r> {
 
     fn directory(self) -> &'r Directory {
         &self.forwarder.directory
+    }
+
+    /// Whether the request is for a database that may be in another cell.
+    fn is_searching(self) -> bool {
+        self.database.is_some() && self.directory().is_needed()
     }
 
     /// Returns the route's cell, unless it is this node's own.

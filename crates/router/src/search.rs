@@ -1,7 +1,7 @@
 //! The retry loop for a request that was not completed locally. A [`LeaderSearch`] paces the waits for an election.
 //!
-//! In a cluster of one cell, each try is made by [`one_cell`]. With several cells, or on a replica without a catalogue, the node that
-//! received the client's request searches for the database, with one request id and one deadline:
+//! The node that received the client's request searches for the database, with one request id and one deadline. A cluster of one
+//! cell takes the same steps, but knows the cell without a lookup, and sends no redirect.
 //!
 //! 1. Take the database's cell from the local catalogue or copy, else from the cache, else from a lookup. Each may be stale.
 //! 2. Try the local copy, and then that cell's leader.
@@ -11,15 +11,16 @@
 //! 5. If the cell has no leader, or the redirects loop, wait. Query the home cell once a second, in case the database has moved.
 //! 6. If the database does not exist, the request may be a retry, such as of its deletion. Get the stored response from the home cell.
 //!
-//! A request that may have run is retried once by these steps. That is safe because the request table, which deduplicates retries,
-//! moves with its database. The outcome stays unknown unless the retry succeeds.
-
-mod one_cell;
+//! A request that may have run is *in doubt*. It is retried by these steps, so even a client that never retries survives the loss of
+//! the leader. That is safe because the request table, which deduplicates retries, moves with its database.
+//!
+//! - Only a success settles the outcome. An error proves nothing about the first try, which may still be in flight.
+//! - There is only one retry, so that a request which crashes its node does not crash all nodes.
 
 use std::time::Duration;
 
 use axum::http::HeaderValue;
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{CONTENT_LENGTH, RETRY_AFTER};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use tidemark_directory::HOPS_UNPAUSED;
@@ -28,7 +29,7 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, Node, RequestId, Why, headers};
 use tokio::time::{Instant, sleep};
 
-use super::forwarder::{Forwarded, InDoubt, SendOutcome, is_outage, settles_outcome, unavailable};
+use super::forwarder::{InDoubt, SendOutcome, is_outage, mark_outage, unavailable};
 use super::leader_search::LeaderSearch;
 use super::{Attempt, DatabaseRoute, Routable};
 use crate::http::options::RequestOptions;
@@ -42,6 +43,8 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most local tries. A database may move here between a failed try and the lookup of its cell.
 const TRIES_HERE_MAX: usize = 3;
+/// A replayed SQL response shorter than this is a placeholder for an original that was too large to store.
+const ANSWER_BYTES_MIN: u64 = 60;
 
 /// The outcome of trying a request in one cell. Except with `Done`, the request had no effect.
 enum TryOutcome<T> {
@@ -52,20 +55,6 @@ enum TryOutcome<T> {
     Absent,
     /// The cell has no reachable leader. Holds the response to return if none is found in time.
     NoLeader(Result<Response, Failure>),
-    /// Retry after an election. If none ends in time, this failure is returned unchanged.
-    Failed(Failure),
-    /// The next try may follow at once.
-    Again,
-}
-
-/// Whether this node's catalogue lists every database.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cells {
-    One,
-    /// `held` is the cell of the database, if this node holds it.
-    Several {
-        held: Option<CellId>,
-    },
 }
 
 type Attempted<R> = Result<Attempt<<R as Routable>::Output>, Failure>;
@@ -75,15 +64,12 @@ pub(crate) struct Search<'r, R: Routable> {
     route: DatabaseRoute<'r>,
     request: &'r mut R,
     options: RequestOptions,
-    cells: Cells,
     begun: Instant,
     /// The result of the first local try. The request may have run, so the loop must consume this before it retries.
     first: Option<Attempted<R>>,
     id: Option<RequestId>,
     why: Option<Why>,
     doubt: Option<InDoubt>,
-    /// The request was already retried because its database name now resolves to another database.
-    has_followed_name: bool,
 }
 
 impl<'r, R: Routable> Search<'r, R> {
@@ -93,7 +79,6 @@ impl<'r, R: Routable> Search<'r, R> {
         route: DatabaseRoute<'r>,
         request: &'r mut R,
         options: RequestOptions,
-        cells: Cells,
         begun: Instant,
         first: Option<Attempted<R>>,
     ) -> BoxFuture<'r, Result<R::Output, Failure>> {
@@ -101,29 +86,24 @@ impl<'r, R: Routable> Search<'r, R> {
             route,
             request,
             options,
-            cells,
             begun,
             first,
             id: options.request,
             why: None,
             doubt: None,
-            has_followed_name: false,
         };
         Box::pin(search.run())
     }
 
     async fn run(mut self) -> Result<R::Output, Failure> {
-        let Cells::Several { held } = self.cells else {
-            return self.retry_loop(None).await;
-        };
         if self.options.forwarded {
             return self.run_forwarded().await;
         }
-        let mut outcome = self.retry_loop(held).await;
+        let mut outcome = self.retry_loop().await;
         let may_be_a_retry = self.options.request.is_some() || self.doubt.is_some();
         if matches!(&outcome, Err(failure) if failure.kind == FailureKind::NoDatabase)
             && may_be_a_retry
-            && self.route.database.is_some()
+            && self.route.is_searching()
             && self.request.replays_after_deletion()
         {
             outcome = Box::pin(self.answer_at_home()).await;
@@ -139,7 +119,7 @@ impl<'r, R: Routable> Search<'r, R> {
         let node = self.route.node();
         let tried = match self.route.remote_cell() {
             Some(cell) => Some(TryOutcome::Next(cell)),
-            None if node.upstream().is_some() => None,
+            None if self.first.is_none() && node.upstream().is_some() => None,
             None => self.try_here().await?,
         };
         let (header, value) = match tried {
@@ -147,10 +127,14 @@ impl<'r, R: Routable> Search<'r, R> {
             Some(TryOutcome::NoLeader(outcome)) => {
                 return outcome.map(|it| self.request.forwarded(it));
             }
-            Some(TryOutcome::Failed(failure)) => return Err(failure),
+            _ if !self.route.directory().is_needed() => {
+                let text =
+                    "the request was forwarded once already, and this node cannot serve it either";
+                return Err(unavailable(text));
+            }
             Some(TryOutcome::Next(cell)) => (headers::CELL, Some(cell.to_string())),
             Some(TryOutcome::Absent) => (headers::CELL, Some("unknown".to_owned())),
-            Some(TryOutcome::Again) | None => (headers::LEADER, advertised_leader(node).await),
+            None => (headers::LEADER, advertised_leader(node).await),
         };
         let failure = unavailable("this node does not lead the cell that the request needs");
         let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) else {
@@ -161,20 +145,20 @@ impl<'r, R: Routable> Search<'r, R> {
         Ok(self.request.forwarded(response))
     }
 
-    async fn retry_loop(&mut self, held: Option<CellId>) -> Result<R::Output, Failure> {
+    async fn retry_loop(&mut self) -> Result<R::Output, Failure> {
         let (directory, deadline) = (self.route.directory(), self.options.deadline);
-        let hint = match (held, self.route.database) {
-            (Some(cell), _) => {
+        let (is_searching, has_copy) = (self.options.is_searching, self.first.is_some());
+        let held = is_searching.then(|| self.route.cell_if_held()).flatten();
+        let hint = match held {
+            Some(cell) => {
                 // Authorize here: a rejection by the leader would reveal that the database exists.
                 if R::NEEDS_LEADER {
                     self.route.authorize(deadline).await?;
                 }
                 Some(cell)
             }
-            (None, Some(database)) if self.cells != Cells::One => {
-                Box::pin(self.hint(database)).await?
-            }
-            (None, _) => Some(self.route.cell.unwrap_or_else(|| directory.own())),
+            None if is_searching && !has_copy => Box::pin(self.hint()).await?,
+            None => Some(self.route.cell.unwrap_or_else(|| directory.own())),
         };
         let mut cell = match hint {
             Some(cell) => cell,
@@ -182,8 +166,7 @@ impl<'r, R: Routable> Search<'r, R> {
         };
         let mut named_by_home = hint.is_none().then_some(cell);
         let mut recheck_at = self.begun;
-        let mut tries_copy = held.is_some() && !R::NEEDS_LEADER;
-        let may_recheck = self.options.is_searching && directory.has_cells();
+        let (cell_of_copy, mut tries_copy) = (has_copy.then_some(cell), has_copy);
         let mut election = LeaderSearch::new(deadline);
         let mut hops = 0;
         loop {
@@ -192,11 +175,9 @@ impl<'r, R: Routable> Search<'r, R> {
             let is_stuck = match tried {
                 TryOutcome::NoLeader(_) => true,
                 TryOutcome::Next(_) => hops >= HOPS_UNPAUSED,
-                TryOutcome::Done(_)
-                | TryOutcome::Absent
-                | TryOutcome::Failed(_)
-                | TryOutcome::Again => false,
+                TryOutcome::Done(_) | TryOutcome::Absent => false,
             };
+            let may_recheck = route.database.is_some() && directory.has_cells();
             if is_stuck && may_recheck && Instant::now() >= recheck_at {
                 let soon = Deadline::after(RECHECK_TIMEOUT.min(deadline.remaining() / 2));
                 let named = Box::pin(self.look_up(soon)).await;
@@ -215,12 +196,6 @@ impl<'r, R: Routable> Search<'r, R> {
             }
             match tried {
                 TryOutcome::Done(output) => return Ok(output),
-                TryOutcome::Again => {}
-                TryOutcome::Failed(failure) => {
-                    if !election.wait(route).await {
-                        return Err(failure);
-                    }
-                }
                 TryOutcome::Next(next) => {
                     hops += 1;
                     if hops > HOPS_UNPAUSED {
@@ -250,9 +225,10 @@ impl<'r, R: Routable> Search<'r, R> {
                     if outcome.as_ref().map_or_else(is_outage, has_wait)
                         || !election.wait(route).await
                     {
-                        let response = Forwarded::NotRun(outcome).into_answer(route)?;
-                        return Ok(self.request.forwarded(response));
+                        return outcome.map(|it| self.request.forwarded(it));
                     }
+                    // The copy may have caught up meanwhile. But only a leader knows what has become of a request in doubt.
+                    tries_copy = cell_of_copy == Some(cell) && self.doubt.is_none();
                 }
             }
         }
@@ -265,10 +241,7 @@ impl<'r, R: Routable> Search<'r, R> {
         loop {
             match self.try_in(route, false).await? {
                 TryOutcome::Done(output) => return Ok(output),
-                TryOutcome::Next(CellId::HOME)
-                | TryOutcome::NoLeader(_)
-                | TryOutcome::Failed(_)
-                | TryOutcome::Again => {
+                TryOutcome::Next(CellId::HOME) | TryOutcome::NoLeader(_) => {
                     if !election.wait(route).await {
                         let text = "the home cell has no leader; nothing happened, try again";
                         return Err(unavailable(text));
@@ -280,7 +253,8 @@ impl<'r, R: Routable> Search<'r, R> {
     }
 
     /// Authorizes the request, and returns the cached cell of a database that this node does not hold (step 1).
-    async fn hint(&mut self, database: &str) -> Result<Option<CellId>, Failure> {
+    async fn hint(&mut self) -> Result<Option<CellId>, Failure> {
+        let database = self.route.database.unwrap_or_default();
         let (node, directory) = (self.route.node(), self.route.directory());
         self.route.authorize(self.options.deadline).await?;
         self.note_why(Why::UnknownDatabase);
@@ -322,37 +296,12 @@ impl<'r, R: Routable> Search<'r, R> {
         route: DatabaseRoute<'_>,
         tries_copy: bool,
     ) -> Result<TryOutcome<R::Output>, Failure> {
-        if self.cells == Cells::One {
-            return self.try_one_cell(route).await;
-        }
         if (tries_copy || (route.remote_cell().is_none() && route.upstream().is_none()))
             && let Some(tried) = self.try_here().await?
         {
             return Ok(tried);
         }
         Box::pin(self.forward(route)).await
-    }
-
-    /// Tries the request at this node. If that leaves it in doubt and another node takes the lead, sends it there once.
-    async fn attempt(&mut self) -> Attempted<R> {
-        // The node that forwarded a request retries it itself.
-        let may_send_on = self.options.request.is_some()
-            && !self.options.forwarded
-            && self.doubt.is_none()
-            && self.request.is_sent_on_in_doubt();
-        let doubt = match self.run_here().await {
-            Err(failure) if may_send_on && failure.kind == FailureKind::Unknown => InDoubt {
-                outcome: Err(failure),
-                silent: None,
-            },
-            attempted => return attempted,
-        };
-        let route = self.route.in_cell(self.route.directory().own());
-        let (forwarder, options) = (route.forwarder, self.options);
-        let outgoing = self.request.outgoing(options.request, &options);
-        let retry = Box::pin(forwarder.retry_in_doubt(doubt, route, &outgoing, &options));
-        let response = retry.await?.into_answer(route)?;
-        Ok(Attempt::Done(self.request.forwarded(response)))
     }
 
     /// Returns the result of the first try if it is not yet consumed. Otherwise runs the request at this node.
@@ -365,41 +314,35 @@ impl<'r, R: Routable> Search<'r, R> {
         if self.doubt.is_some() {
             options.request = self.id;
         }
-        if self.cells != Cells::One {
+        // The cluster may have got its second cell since the request came.
+        options.is_searching = self.route.is_searching();
+        if options.is_searching {
             self.route.caller.clear_cached_rights();
         }
         self.request.run_here(&options).await
     }
 
-    /// Generates a request id, if needed, before the first forward. Returns how long the request has waited.
-    fn prepare_to_forward(&mut self) -> Duration {
-        assert!(self.first.is_none(), "the first try may have run");
-        if self.request.needs_id() {
-            let forwarder = self.route.forwarder;
-            self.id.get_or_insert_with(|| forwarder.new_request_id());
-        }
-        self.begun.elapsed()
-    }
-
-    /// Ends the search with the answer of another node.
-    fn finish_with(&self, mut response: Response, waited: Duration) -> TryOutcome<R::Output> {
-        if let Some(why) = self.why {
-            envelope::note_forwarded(&mut response, why, waited);
-        }
-        TryOutcome::Done(self.request.forwarded(response))
+    /// Whether to retry the request if its outcome at this node is unknown. The node that has forwarded a request does that itself.
+    fn may_retry_unknown(&self) -> bool {
+        self.options.request.is_some()
+            && !self.options.forwarded
+            && self.doubt.is_none()
+            && self.request.is_sent_on_in_doubt()
     }
 
     /// Tries the request at this node. Returns `None` if it must be forwarded to a leader.
     async fn try_here(&mut self) -> Result<Option<TryOutcome<R::Output>>, Failure> {
         let node = self.route.node();
         let no_leader = |failure| Ok(Some(TryOutcome::NoLeader(Err(failure))));
+        // A node without a leader cannot know whether the database has gone to another cell.
         if R::NEEDS_LEADER
+            && self.route.directory().is_needed()
             && let Err(failure) = node.ready()
         {
             return no_leader(failure);
         }
         for tries in 1..=TRIES_HERE_MAX {
-            match self.attempt().await {
+            let missing = match self.run_here().await {
                 Ok(Attempt::Done(output)) => {
                     self.doubt
                         .take_if(|_| R::settles_outcome(&output, &self.options));
@@ -410,22 +353,31 @@ impl<'r, R: Routable> Search<'r, R> {
                     return Ok(None);
                 }
                 Ok(Attempt::InCell(cell)) => return Ok(Some(TryOutcome::Next(cell))),
-                Ok(Attempt::UnknownDatabase) => {}
+                Ok(Attempt::UnknownDatabase) => None,
                 Err(failure) if failure.kind == FailureKind::Unavailable => {
                     return no_leader(failure);
                 }
                 Err(failure)
-                    if failure.kind == FailureKind::NoDatabase
-                        && self.route.database.is_some()
-                        && tries < TRIES_HERE_MAX => {}
+                    if failure.kind == FailureKind::NoDatabase && tries < TRIES_HERE_MAX =>
+                {
+                    Some(failure)
+                }
+                Err(failure)
+                    if failure.kind == FailureKind::Unknown && self.may_retry_unknown() =>
+                {
+                    let (outcome, silent) = (Err(failure), None);
+                    self.doubt = Some(InDoubt { outcome, silent });
+                    return no_leader(unavailable("the leader has changed"));
+                }
                 Err(failure) => return Err(failure),
-            }
+            };
             self.route.caller.check_not_refused()?;
+            // A database that was created a moment ago may not have reached this node.
             if node.upstream().is_some() {
                 self.note_why(Why::UnknownDatabase);
                 return Ok(None);
             }
-            match Box::pin(self.redirect()).await {
+            match Box::pin(self.redirect(missing, tries == 1)).await {
                 Ok(None) => {}
                 Err(failure) if failure.kind == FailureKind::Unavailable => {
                     return no_leader(failure);
@@ -438,10 +390,23 @@ impl<'r, R: Routable> Search<'r, R> {
         ))
     }
 
-    /// Returns a redirect or `Absent` for a database that this leader lacked, or `None` if the database has since arrived.
-    async fn redirect(&mut self) -> Result<Option<TryOutcome<R::Output>>, Failure> {
+    /// Returns a redirect or `Absent` for a database that this leader lacked, or `None` if the database has since arrived. `missing`
+    /// is the request's own failure, if it has one.
+    async fn redirect(
+        &mut self,
+        missing: Option<Failure>,
+        is_first_try: bool,
+    ) -> Result<Option<TryOutcome<R::Output>>, Failure> {
         let (route, node) = (self.route, self.route.node());
         let database = route.database.unwrap_or_default();
+        if !route.is_searching() {
+            return match missing {
+                // The name was looked up in an old catalogue, by a voter that has since been elected and has caught up.
+                Some(_) if is_first_try && route.caller.is_name_reassigned(database) => Ok(None),
+                Some(failure) => Err(failure),
+                None => Err(route.caller.missing(database, &self.options)),
+            };
+        }
         node.ready()?;
         let cell = node.locate(database, self.options.remaining()?).await;
         if route.cell_if_held().is_some()
@@ -461,14 +426,18 @@ impl<'r, R: Routable> Search<'r, R> {
     ) -> Result<TryOutcome<R::Output>, Failure> {
         let (forwarder, options) = (route.forwarder, self.options);
         let cell = route.cell.unwrap_or(CellId::HOME);
-        let waited = self.prepare_to_forward();
+        assert!(self.first.is_none(), "the first try may have run");
+        if self.request.needs_id() {
+            self.id.get_or_insert_with(|| forwarder.new_request_id());
+        }
+        let waited = self.begun.elapsed();
         let outgoing = self.request.outgoing(self.id, &options);
         let retry = self.doubt.as_ref().map(|doubt| doubt.silent.as_deref());
         let sent = forwarder.send_to_cell(route, &outgoing, &options, retry);
         Ok(match sent.await? {
-            SendOutcome::Answered(response) => {
+            SendOutcome::Answered(mut response) => {
                 self.doubt.take_if(|_| settles_outcome(&response, &options));
-                if let Some(database) = route.database {
+                if let Some(database) = route.database.filter(|_| route.is_searching()) {
                     // In a cluster of one cell, the leader returns "no such database" instead of a redirect.
                     let failure = header::text(response.headers(), headers::FAILURE);
                     match failure == Some(FailureKind::NoDatabase.name()) {
@@ -476,10 +445,13 @@ impl<'r, R: Routable> Search<'r, R> {
                         false => route.directory().remember(database, cell, None),
                     }
                 }
-                self.finish_with(response, waited)
+                if let Some(why) = self.why {
+                    envelope::note_forwarded(&mut response, why, waited);
+                }
+                TryOutcome::Done(self.request.forwarded(response))
             }
             SendOutcome::Redirect(next) => next.map_or(TryOutcome::Absent, TryOutcome::Next),
-            SendOutcome::NotRun(outcome) => TryOutcome::NoLeader(outcome),
+            SendOutcome::NotRun(outcome) => TryOutcome::NoLeader(mark_outage(outcome, route)),
             SendOutcome::InDoubt(doubt) if self.doubt.is_none() && outgoing.id.is_some() => {
                 self.doubt = Some(doubt);
                 TryOutcome::Next(cell)
@@ -487,6 +459,17 @@ impl<'r, R: Routable> Search<'r, R> {
             SendOutcome::InDoubt(doubt) => TryOutcome::Done(self.request.forwarded(doubt.outcome?)),
         })
     }
+}
+
+/// Whether the response to a retry can replace the lost response to a request in doubt.
+fn settles_outcome(answer: &Response, options: &RequestOptions) -> bool {
+    let head = answer.headers();
+    let length = header::parsed::<u64>(head, CONTENT_LENGTH);
+    let is_short = length.is_some_and(|bytes| bytes < ANSWER_BYTES_MIN);
+    // A client that sent its own id expects that a replayed response may lack its rows. Other clients do not.
+    let is_forgotten =
+        head.contains_key(headers::REPEATED) && is_short && options.request.is_none();
+    answer.status().is_success() && !is_forgotten
 }
 
 /// Returns the leader's URL as other nodes know it. The node's upstream may be one that only this node can use.

@@ -42,8 +42,8 @@ pub(crate) async fn download(gateway: Shared, secret: NamePath, request: Request
             return link_not_found(node);
         }
         let outgoing = Outgoing::read(Cow::Borrowed(&head), options.request);
-        let forwarded = gateway.forwarder.forward(route, outgoing, &options).await?;
-        forwarded.into_answer(route)
+        let forwarder = &gateway.forwarder;
+        forwarder.forward_once(route, &outgoing, &options).await
     };
     gateway.answer(caller, &head, work).await
 }

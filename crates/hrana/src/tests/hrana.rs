@@ -147,7 +147,9 @@ async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id(
         (Some("00000000-0000-4000-8000-000000000007"), 200),
     ] {
         follower.node.script([Reply::Forward]);
-        leader.node.script([Reply::Repeat("[]".into())]);
+        // The follower retries a request whose outcome is unknown.
+        let tries = if status == 424 { 2 } else { 1 };
+        leader.node.script(vec![Reply::Repeat("[]".into()); tries]);
         let mut ask = follower.post("/db/shop/v2/pipeline", body.clone());
         if let Some(id) = id {
             ask = ask.header("tidemark-request-id", id);

@@ -48,7 +48,7 @@ impl Forwarder {
             None => route.upstream(),
         };
         let Some(upstream) = upstream else {
-            return Err(unavailable("no primary is known"));
+            return Err(self.no_leader(route));
         };
         super::check_accepted(route.node(), &upstream)?;
         let moved = Arc::new(AtomicU64::new(0));

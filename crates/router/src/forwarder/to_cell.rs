@@ -1,4 +1,4 @@
-//! Sends a request to the leader of one of several cells, and keeps track of who leads the others.
+//! Chooses the node of a cell to which a request is sent, and keeps track of who leads the other cells.
 
 use std::time::Duration;
 
@@ -10,26 +10,32 @@ use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, FailureKind, headers};
 use tokio::time::timeout;
 
-use super::in_doubt::{ForwardError, InDoubt};
-use super::{Forwarded, Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_TIMEOUT, unavailable};
+use super::{
+    Forwarder, Outgoing, PROBE_BYTES_MAX, PROBE_TIMEOUT, SendOutcome, mark_outage, unavailable,
+};
 use crate::DatabaseRoute;
-use crate::http::header;
 use crate::http::options::RequestOptions;
+use crate::http::{READY, header};
 
 /// Requests that fail within this time of each other share a probe.
 const PROBE_AGE_MAX: Duration = Duration::from_millis(20);
 
-/// The outcome of sending a request to a cell.
-pub(crate) enum SendOutcome {
-    Answered(Response),
-    /// Nothing ran. Retry at once in the given cell. `None` means that the database is unknown to the cell that was tried.
-    Redirect(Option<CellId>),
-    /// Nothing ran. This is the answer if no leader is found.
-    NotRun(Result<Response, Failure>),
-    InDoubt(InDoubt),
-}
-
 impl Forwarder {
+    /// Sends a request that only reads to the leader of `route`, without a retry. Returns its answer, whatever the status.
+    pub async fn forward_once(
+        &self,
+        route: DatabaseRoute<'_>,
+        outgoing: &Outgoing<'_>,
+        options: &RequestOptions,
+    ) -> Result<Response, Failure> {
+        match self.send_to_cell(route, outgoing, options, None).await? {
+            SendOutcome::Answered(response) => Ok(response),
+            SendOutcome::InDoubt(doubt) => doubt.outcome,
+            SendOutcome::NotRun(outcome) => mark_outage(outcome, route),
+            SendOutcome::Redirect(_) => Err(self.no_leader(route)),
+        }
+    }
+
     /// Sends `outgoing` once. `retry` is set if an earlier try may have run, and holds the node to avoid, if any.
     pub(crate) fn send_to_cell<'r>(
         &'r self,
@@ -53,22 +59,23 @@ impl Forwarder {
                 route.upstream()
             };
             let Some(upstream) = upstream else {
-                return Ok(SendOutcome::NotRun(Err(no_leader(cell))));
+                return Ok(SendOutcome::NotRun(Err(self.no_leader(route))));
             };
+            // A proxy may accept connections for a dead node.
             if let Some(silent) = retry.filter(|_| !is_remote)
                 && (silent == Some(&upstream) || !self.is_ready(&upstream).await)
             {
-                return Ok(SendOutcome::NotRun(Err(no_leader(cell))));
+                return Ok(SendOutcome::NotRun(Err(self.no_leader(route))));
             }
-            let refused = match self.try_at(&upstream, route, outgoing, options).await {
-                Err(ForwardError::Failed(failure)) => return Err(failure),
-                Err(ForwardError::InDoubt(doubt)) => return Ok(SendOutcome::InDoubt(doubt)),
+            let refused = match self.try_at(&upstream, route, outgoing, options).await? {
                 // A voter that is cut off reports an outage, though the others may have a leader.
-                Ok(Forwarded::Answered(answer)) if is_unavailable(&answer) => {
+                SendOutcome::Answered(answer) if is_unavailable(&answer) => {
                     SendOutcome::NotRun(Ok(answer))
                 }
-                Ok(Forwarded::Answered(answer)) => return Ok(SendOutcome::Answered(answer)),
-                Ok(Forwarded::NotRun(Ok(answer))) if is_redirect(&answer) => {
+                // A node that has not yet heard of a second cell cannot follow a redirect. It tries again.
+                SendOutcome::NotRun(Ok(answer))
+                    if is_redirect(&answer) && self.directory.is_needed() =>
+                {
                     let (head, body) = answer.into_parts();
                     // Read the response body, so that the connection can be reused.
                     let _ = timeout(PROBE_TIMEOUT, to_bytes(body, PROBE_BYTES_MAX)).await;
@@ -80,9 +87,12 @@ impl Forwarder {
                             .skip_voter(cell, &upstream, Some(&head.headers));
                         return Ok(SendOutcome::Redirect(Some(cell)));
                     }
-                    SendOutcome::NotRun(Err(no_leader(cell)))
+                    SendOutcome::NotRun(Err(self.no_leader(route)))
                 }
-                Ok(Forwarded::NotRun(outcome)) => SendOutcome::NotRun(outcome),
+                refused @ SendOutcome::NotRun(_) => refused,
+                outcome @ (SendOutcome::Answered(_)
+                | SendOutcome::Redirect(_)
+                | SendOutcome::InDoubt(_)) => return Ok(outcome),
             };
             if is_remote
                 && let Some(leader) = self.remote_leader(cell, options.deadline).await
@@ -99,6 +109,18 @@ impl Forwarder {
         let probe = Box::pin(self.directory.probe(cell, PROBE_AGE_MAX));
         deadline.timeout(probe).await.ok()?
     }
+
+    async fn is_ready(&self, upstream: &str) -> bool {
+        let answer = self.probe(upstream, READY).await;
+        matches!(answer, Some(Ok(status)) if status.is_success())
+    }
+
+    pub(super) fn no_leader(&self, route: DatabaseRoute<'_>) -> Failure {
+        match route.cell.filter(|_| self.directory.is_needed()) {
+            Some(cell) => unavailable(format!("no leader of cell {cell} can be reached")),
+            None => unavailable("no primary is known"),
+        }
+    }
 }
 
 fn is_redirect(answer: &Response) -> bool {
@@ -108,8 +130,4 @@ fn is_redirect(answer: &Response) -> bool {
 
 fn is_unavailable(answer: &Response) -> bool {
     header::text(answer.headers(), headers::FAILURE) == Some(FailureKind::Unavailable.name())
-}
-
-fn no_leader(cell: CellId) -> Failure {
-    unavailable(format!("no leader of cell {cell} can be reached"))
 }
