@@ -7,12 +7,15 @@
 //! replaces them with ASCII spaces before calling SQLite.
 
 mod carry;
-mod read_only;
+mod head;
 
 use std::borrow::Cow;
 
 pub use self::carry::Carry;
-pub use self::read_only::{begins_with_write, only_reads};
+pub use self::head::{
+    Head, NamedTable, SavepointOp, Verb, begins_with_write, first_statement, head, lower_name,
+    only_reads,
+};
 
 /// The names of SQLite's aggregate functions, sorted for binary search.
 pub const AGGREGATES: [&str; 12] = [
@@ -60,6 +63,8 @@ pub struct Token<'t> {
     pub text: &'t str,
     /// Whether the token is a semicolon that ends a statement. Those in the body of a trigger do not.
     pub ends_statement: bool,
+    /// The number of parentheses that are open after the token, in its statement.
+    pub depth: u32,
 }
 
 impl Token<'_> {
@@ -84,6 +89,7 @@ impl Token<'_> {
 pub struct Tokens<'t> {
     sql: &'t str,
     at: usize,
+    depth: u32,
     state: State,
 }
 
@@ -92,13 +98,19 @@ pub fn tokens(sql: &str) -> Tokens<'_> {
     Tokens {
         sql,
         at: 0,
+        depth: 0,
         state: State::Start,
     }
 }
 
-/// Whether the first token of a text is one of `words`, ignoring case.
-pub fn begins_with_any(sql: &str, words: &[&str]) -> bool {
-    tokens(sql).next().is_some_and(|first| first.is_any(words))
+/// Returns the statements of a text, without empty ones, and without the semicolons and comments between them.
+pub fn statements(sql: &str) -> impl Iterator<Item = &str> {
+    let mut tokens = tokens(sql);
+    std::iter::from_fn(move || {
+        let first = tokens.find(|token| !token.ends_statement)?;
+        let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
+        Some(&sql[first.start..rest.last().unwrap_or(first).end()])
+    })
 }
 
 /// Whether a text ends with the semicolon of a statement, apart from space and closed comments.
@@ -180,11 +192,18 @@ impl<'t> Iterator for Tokens<'t> {
     fn next(&mut self) -> Option<Token<'t>> {
         let rest = skip_blank(&self.sql[self.at..]);
         let (kind, bytes) = first_token(rest.as_bytes())?;
+        self.depth = match rest.as_bytes()[0] {
+            b'(' => self.depth.saturating_add(1),
+            b')' => self.depth.saturating_sub(1),
+            b';' => 0,
+            _ => self.depth,
+        };
         let mut token = Token {
             kind,
             start: self.sql.len() - rest.len(),
             text: &rest[..bytes],
             ends_statement: false,
+            depth: self.depth,
         };
         self.at = token.end();
         self.state = self.state.after(&token);

@@ -14,7 +14,7 @@ use tidemark_engine::{FileError, SqliteFile};
 use tidemark_protocol::dump::{quoted, write_value};
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
-use tidemark_protocol::sql::{only_reads, tokens};
+use tidemark_protocol::sql::{only_reads, statements};
 use tidemark_protocol::{Value, ValueRef};
 
 pub(super) use self::word_use::is_used_as_column;
@@ -123,12 +123,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 fn check_select(sql: &str, what: &str) -> anyhow::Result<()> {
-    let tokens = Vec::from_iter(tokens(sql));
-    let statements = tokens
-        .split(|it| it.ends_statement)
-        .filter(|it| !it.is_empty());
     ensure!(
-        statements.count() == 1 && only_reads(sql),
+        statements(sql).count() == 1 && only_reads(sql),
         "{what} must be one complete SELECT. To write to many databases, use `tidemark migrations apply`"
     );
     Ok(())

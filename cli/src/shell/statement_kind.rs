@@ -1,9 +1,7 @@
 //! Classifies a statement by its keywords. The kind decides how the shell sends it.
 
-use tidemark_protocol::sql::{TokenKind, tokens};
+use tidemark_protocol::sql::{TokenKind, Verb, head, lower_name, tokens};
 
-const CHANGES_ROWS: [&str; 4] = ["insert", "replace", "update", "delete"];
-const CHANGES_SCHEMA: [&str; 5] = ["create", "alter", "drop", "analyze", "reindex"];
 /// The SQL functions whose result depends on the connection's earlier statements.
 const STATE_FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
 
@@ -32,35 +30,27 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) fn of(statement: &str) -> Self {
         let has = |words: &[&str]| tokens(statement).any(|token| token.is_any(words));
-        let Some(first) = tokens(statement).next() else {
-            return Self::Other;
+        let head = head(statement);
+        let is_plain_insert = || {
+            tokens(statement).next().is_some_and(|it| it.is("insert"))
+                && !has(&["or", "on", "select", "returning"])
         };
-        if first.is("begin") {
-            Self::Begin
-        } else if first.is_any(&["commit", "end"]) {
-            Self::Commit
-        } else if first.is("rollback") && !has(&["to"]) {
-            Self::Rollback
-        } else if first.is_any(&["savepoint", "release", "rollback"]) {
-            Self::Savepoint
-        } else if first.is("vacuum")
-            || pragma_name(statement).is_some_and(|it| it == "foreign_keys")
-        {
-            Self::NoTransaction
-        } else if first.is_any(&["select", "values", "explain"])
-            || (first.is("with") && !has(&["into", "update", "delete"]))
-        {
-            Self::Read
-        } else if first.is("insert") && !has(&["or", "on", "select", "returning"]) {
-            Self::Insert
-        } else if first.is_any(&CHANGES_SCHEMA) {
-            Self::Write
-        } else if !first.is_any(&CHANGES_ROWS) && !first.is("with") {
-            Self::Other
-        } else if has(&["returning"]) {
-            Self::Returning
-        } else {
-            Self::Write
+        match head.verb {
+            _ if head.is_explained => Self::Read,
+            Verb::Select => Self::Read,
+            Verb::Begin => Self::Begin,
+            Verb::Commit => Self::Commit,
+            Verb::Rollback => Self::Rollback,
+            Verb::Savepoint | Verb::Release | Verb::RollbackTo => Self::Savepoint,
+            Verb::Vacuum => Self::NoTransaction,
+            Verb::Pragma if pragma_name(statement).is_some_and(|it| it == "foreign_keys") => {
+                Self::NoTransaction
+            }
+            Verb::Insert if is_plain_insert() => Self::Insert,
+            Verb::Insert | Verb::Update | Verb::Delete if has(&["returning"]) => Self::Returning,
+            Verb::Insert | Verb::Update | Verb::Delete => Self::Write,
+            Verb::Create | Verb::Alter | Verb::Drop | Verb::Analyze | Verb::Reindex => Self::Write,
+            Verb::Pragma | Verb::Other => Self::Other,
         }
     }
 
@@ -83,13 +73,8 @@ impl Kind {
 
 /// The name, in lower case, of a PRAGMA that is given a value.
 pub(crate) fn pragma_name(statement: &str) -> Option<String> {
-    let mut words = tokens(statement);
-    words.next().filter(|first| first.is("pragma"))?;
-    let rest: Vec<&str> = words.take(4).map(|token| token.text).collect();
-    match rest[..] {
-        [_, ".", name, "=" | "(", ..] | [name, "=" | "(", ..] => Some(normalize_name(name)),
-        _ => None,
-    }
+    let (name, value) = head(statement).pragma()?;
+    value.map(|_| name)
 }
 
 /// Whether a statement sets something that may change what later queries return.
@@ -117,11 +102,7 @@ pub(crate) fn needs_connection(statement: &str) -> bool {
 pub(crate) fn names(statement: &str) -> impl Iterator<Item = String> {
     tokens(statement)
         .filter(|token| matches!(token.kind, TokenKind::Word | TokenKind::Quoted))
-        .map(|token| normalize_name(token.text))
-}
-
-fn normalize_name(name: &str) -> String {
-    tidemark_protocol::sql::unquoted(name).to_ascii_lowercase()
+        .map(|token| lower_name(token.text))
 }
 
 #[cfg(test)]

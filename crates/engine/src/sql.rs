@@ -32,7 +32,6 @@ pub(crate) mod run_control;
 mod schema;
 mod search_caches;
 pub(crate) mod sql_buffer;
-mod statement_kind;
 mod table_drops;
 mod temporary;
 mod vectors;
@@ -295,7 +294,7 @@ impl Sql {
 
     /// Whether the request is a VACUUM by itself, which must run outside of a transaction.
     pub(crate) fn is_vacuum(&self, statements: &[Statement]) -> bool {
-        matches!(statements, [one] if statement_kind::is_vacuum(&one.sql))
+        matches!(statements, [one] if compile::is_vacuum(&one.sql))
             && !self.connection.policy().as_d1
     }
 

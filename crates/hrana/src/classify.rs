@@ -1,15 +1,13 @@
 //! Scans SQL without SQLite: splits it into statements, detects transaction control and PRAGMAs, and lists parameters.
 
-use tidemark_protocol::connection_state::is_on;
+use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::sql::{TokenKind, only_reads, tokens};
+use tidemark_protocol::sql::{Head, TokenKind, Verb, first_statement, head, tokens};
 
 /// SQLite's bound on the number of a parameter. One beyond it is refused when it is compiled.
 const PARAMETERS_MAX: usize = 32_766;
 /// The maximum number of parameters recorded per statement. No request can hold more values.
 const RECORDED_MAX: usize = 1 << 21;
-/// The number of leading tokens that suffice to classify a statement, such as `ROLLBACK TRANSACTION x TO SAVEPOINT y`.
-const HEAD_TOKENS: usize = 8;
 
 /// The kinds of statement that a Hrana stream handles differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,24 +48,21 @@ pub(super) fn statements(sql: &str) -> impl Iterator<Item = Statement<'_>> {
     std::iter::from_fn(move || {
         let first = tokens.find(|token| !token.ends_statement)?;
         let (start, mut end) = (first.start, first.start);
-        let mut head = Vec::with_capacity(HEAD_TOKENS);
         let mut parameters = Vec::new();
         let rest = tokens.by_ref().take_while(|token| !token.ends_statement);
         for token in std::iter::once(first).chain(rest) {
             if is_first && token.kind == TokenKind::Parameter && parameters.len() < RECORDED_MAX {
                 add_parameter(&mut parameters, token.text);
             }
-            if head.len() < HEAD_TOKENS {
-                head.push(token.text);
-            }
             end = token.end();
         }
         is_first = false;
+        let head = head(&sql[start..end]);
         Some(Statement {
             start,
             end,
-            kind: kind(&head),
-            is_explain: first.is("EXPLAIN"),
+            kind: kind(head),
+            is_explain: head.is_explained,
             parameters,
         })
     })
@@ -83,63 +78,27 @@ pub(super) fn only_statement(sql: &str) -> Result<Statement<'_>, usize> {
     }
 }
 
-fn is(token: &str, word: &str) -> bool {
-    token.eq_ignore_ascii_case(word)
-}
-
-fn kind(head: &[&str]) -> Kind {
-    let Some((&first, rest)) = head.split_first() else {
-        return Kind::Plain;
-    };
-    if is(first, "BEGIN") {
-        Kind::Begin(mode(rest))
-    } else if is(first, "COMMIT") || is(first, "END") {
-        Kind::Commit
-    } else if is(first, "ROLLBACK") {
-        match rest.iter().any(|word| is(word, "TO")) {
-            true => Kind::Savepoint,
-            false => Kind::Rollback,
-        }
-    } else if is(first, "SAVEPOINT") || is(first, "RELEASE") {
-        Kind::Savepoint
-    } else if is(first, "PRAGMA") {
-        pragma(rest)
-    } else if is(first, "VACUUM") {
-        Kind::Vacuum
-    } else {
-        Kind::Plain
-    }
-}
-
-/// Reads the words after BEGIN. `READONLY` is libSQL's extension.
-fn mode(rest: &[&str]) -> Mode {
-    let has = |word| rest.iter().any(|token| is(token, word));
-    if has("IMMEDIATE") || has("EXCLUSIVE") {
-        Mode::Write
-    } else if has("READONLY") {
-        Mode::Read
-    } else {
-        Mode::Deferred
+fn kind(head: Head<'_>) -> Kind {
+    let has = |words| first_statement(head.rest).any(|it| it.is_any(words));
+    match (head.action(), head.pragma()) {
+        (Verb::Begin, _) if has(&["IMMEDIATE", "EXCLUSIVE"]) => Kind::Begin(Mode::Write),
+        // This is libSQL's extension.
+        (Verb::Begin, _) if has(&["READONLY"]) => Kind::Begin(Mode::Read),
+        (Verb::Begin, _) => Kind::Begin(Mode::Deferred),
+        (Verb::Commit, _) => Kind::Commit,
+        (Verb::Rollback, _) => Kind::Rollback,
+        (Verb::Vacuum, _) => Kind::Vacuum,
+        (verb, _) if verb.is_about_savepoint() => Kind::Savepoint,
+        (_, Some((name, Some(value)))) if name == FOREIGN_KEYS => Kind::ForeignKeys(is_on(&value)),
+        (_, Some((name, _))) if name == "journal_mode" => Kind::JournalMode,
+        _ => Kind::Plain,
     }
 }
 
 /// Whether the words of a statement show that it cannot write. SQLite still checks when it runs the statement.
 pub(super) fn certainly_reads(sql: &str) -> bool {
-    let first = tokens(sql).next();
-    first.is_some_and(|it| it.is_any(&["SELECT", "VALUES", "EXPLAIN"]) || only_reads(sql))
-}
-
-fn pragma(rest: &[&str]) -> Kind {
-    let rest = match rest {
-        [_, ".", rest @ ..] | rest => rest,
-    };
-    match rest {
-        [name, "=", value] | [name, "(", value, ")"] if is(name, "foreign_keys") => {
-            Kind::ForeignKeys(is_on(value.trim_matches(['\'', '"'])))
-        }
-        [name, ..] if is(name, "journal_mode") => Kind::JournalMode,
-        _ => Kind::Plain,
-    }
+    let head = head(sql);
+    head.verb == Verb::Select || head.is_explained
 }
 
 /// Gives a parameter its number, as SQLite does.

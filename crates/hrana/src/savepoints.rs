@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::Statement;
 use tidemark_protocol::interactive::Mode;
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::SavepointOp;
 
 use super::classify::Kind;
 use super::refusal::refusal;
@@ -49,36 +49,6 @@ impl Stream<'_> {
         }
         Ok(done)
     }
-}
-
-/// A statement about a savepoint, with the name in lower case.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum SavepointOp {
-    Set(String),
-    Release(String),
-    RollBackTo(String),
-}
-
-impl SavepointOp {
-    /// Parses a savepoint statement. Returns `None` if it is malformed, which leaves the error to SQLite.
-    pub(super) fn read(sql: &str) -> Option<Self> {
-        let words = tokens(sql).filter(|token| !token.ends_statement);
-        let words: Vec<String> = words.take(7).map(|token| normalize(token.text)).collect();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        Some(match words[..] {
-            ["savepoint", name] => Self::Set(name.to_owned()),
-            ["release", name] | ["release", "savepoint", name] => Self::Release(name.to_owned()),
-            ["rollback", .., "to", name] | ["rollback", .., "to", "savepoint", name] => {
-                Self::RollBackTo(name.to_owned())
-            }
-            _ => return None,
-        })
-    }
-}
-
-/// A word as SQLite compares it: without quotes, and in lower case.
-fn normalize(word: &str) -> String {
-    tidemark_protocol::sql::unquoted(word).to_ascii_lowercase()
 }
 
 /// The names of the savepoints, the outermost first. Empty unless a savepoint began the open transaction.
@@ -129,6 +99,8 @@ impl Savepoints {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_protocol::sql::head;
+
     use super::*;
 
     #[test]
@@ -143,11 +115,11 @@ mod tests {
             ("ROLLBACK TRANSACTION TO SAVEPOINT b", false),
             ("RELEASE SAVEPOINT 'a'", true),
         ] {
-            let step = SavepointOp::read(sql).expect(sql);
+            let step = head(sql).savepoint().expect(sql);
             assert_eq!(savepoints.commits(&step), commits, "{sql}");
             savepoints.note(step);
         }
         assert!(savepoints.is_empty());
-        assert_eq!(SavepointOp::read("RELEASE a b"), None);
+        assert_eq!(head("RELEASE a b").savepoint(), None);
     }
 }

@@ -17,7 +17,7 @@ use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::{AnswerLimit, RowShape};
-use tidemark_protocol::sql::only_reads;
+use tidemark_protocol::sql::{head, only_reads};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
@@ -32,7 +32,6 @@ use super::classify::{Kind, only_statement, statements};
 use super::refusal::{of_statement, refusal};
 use super::results::{replay_counters, split_results, without_rows};
 use super::resume_after_move::statements_done;
-use super::savepoints::SavepointOp;
 use super::wire::{Refusal, Stmt, Text};
 use crate::api::HranaGateway;
 use crate::bookmark_cache::newer;
@@ -204,7 +203,7 @@ impl<'r> Stream<'r> {
         let was_autocommit = self.is_autocommit();
         let is_outermost = was_autocommit || !self.state.savepoints.is_empty();
         let step =
-            (kind == Kind::Savepoint && is_outermost).then(|| SavepointOp::read(&statement.sql));
+            (kind == Kind::Savepoint && is_outermost).then(|| head(&statement.sql).savepoint());
         let done = match step.flatten() {
             Some(step) => Box::pin(self.savepoint(step, statement)).await?,
             None => self.dispatch(kind, statement).await?,

@@ -9,10 +9,9 @@
 use anyhow::ensure;
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, is_on};
 use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
-use tidemark_protocol::sql::{comment_closer, is_complete, tokens, unquoted};
-
-/// This many tokens of a statement are enough to find its table.
-const HEAD_TOKENS: usize = 10;
+use tidemark_protocol::sql::{
+    Verb, comment_closer, first_statement, head, is_complete, lower_name, tokens, unquoted,
+};
 
 /// What a statement does, as far as it matters here. The names of tables are in lower case.
 #[derive(PartialEq, Eq, Debug)]
@@ -126,29 +125,25 @@ fn selects_from(statement: &str, table: &str) -> bool {
 
 impl Step {
     fn of(statement: &str) -> Self {
-        let mut words: Vec<String> = Vec::new();
-        for token in tokens(statement).take(HEAD_TOKENS) {
-            if token.is(".") {
-                // Drop the schema name before the dot.
-                words.pop();
-            } else if !token.is_any(&["if", "not", "exists"]) {
-                words.push(unquoted(token.text).to_ascii_lowercase());
-            }
+        let head = head(statement);
+        if let Some((name, Some(value))) = head.pragma()
+            && name == FOREIGN_KEYS
+        {
+            return Self::ForeignKeys(is_on(&value));
         }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        match words[..] {
-            ["begin", ..] => Self::Begin,
-            ["commit" | "end", ..] => Self::Commit,
-            ["pragma", FOREIGN_KEYS, "=" | "(", value, ..] => Self::ForeignKeys(is_on(value)),
-            ["create", "table", name, ..] | ["create", "temp" | "temporary", "table", name, ..] => {
-                Self::Create(name.to_owned())
-            }
-            ["alter", "table", _, "rename", "to", name, ..] => Self::RenameTo(name.to_owned()),
-            ["drop", "table", name, ..] => Self::Drop(name.to_owned()),
-            ["insert" | "replace", "into", name, ..] | ["insert", "or", _, "into", name, ..]
-                if tokens(statement).any(|token| token.is("select")) =>
-            {
-                Self::CopyInto(name.to_owned())
+        match (head.action(), head.table()) {
+            (Verb::Begin, _) => Self::Begin,
+            (Verb::Commit, _) => Self::Commit,
+            (Verb::Create, Some(table)) => Self::Create(table.name),
+            (Verb::Drop, Some(table)) => Self::Drop(table.name),
+            (Verb::Alter, Some(table)) => match Vec::from_iter(first_statement(table.rest))[..] {
+                [rename, to, name] if rename.is("rename") && to.is("to") => {
+                    Self::RenameTo(lower_name(name.text))
+                }
+                _ => Self::Other,
+            },
+            (Verb::Insert, Some(table)) if tokens(statement).any(|it| it.is("select")) => {
+                Self::CopyInto(table.name)
             }
             _ => Self::Other,
         }

@@ -4,7 +4,7 @@
 //! can write, through `pragma_optimize`. Nodes before 0.4.0 ignore that, and there this check stands alone.
 
 use anyhow::{bail, ensure};
-use tidemark_protocol::sql::{only_reads, tokens};
+use tidemark_protocol::sql::{Verb, head, only_reads, tokens};
 
 /// The PRAGMAs whose argument names what they describe. That of any other may be a new value.
 const DESCRIBING_PRAGMAS: [&str; 10] = [
@@ -31,30 +31,23 @@ pub(super) fn query(sql: &str, limit: usize) -> anyhow::Result<String> {
         !words.iter().any(|it| it.is(";")),
         "query runs one statement; call it once for each"
     );
-    let is_query = match &*words {
-        [verb, name, ..] if verb.is("PRAGMA") => {
+    let head = head(sql);
+    let is_query = match head.pragma() {
+        Some((name, _)) => {
             ensure!(
-                name.is_any(&DESCRIBING_PRAGMAS) && !words.iter().any(|it| it.is(".")),
+                DESCRIBING_PRAGMAS.contains(&&*name),
                 "query runs only PRAGMAs that describe or check tables. Read a setting as in SELECT * FROM pragma_user_version"
             );
             true
         }
-        [explain, query, plan, first, ..]
-            if explain.is("EXPLAIN") && query.is("QUERY") && plan.is("PLAN") =>
-        {
-            only_reads(&sql[first.start..])
-        }
-        _ => only_reads(sql),
+        None => only_reads(sql) || (head.is_explained && head.verb == Verb::Select),
     };
     ensure!(
         is_query,
         "query only reads. To change something, use migrate; to see a statement's plan, use plan"
     );
-    let mut depth = 0;
-    let has_own_end = words.iter().any(|word| {
-        depth += i32::from(word.is("(")) - i32::from(word.is(")"));
-        depth == 0 && word.is_any(&["LIMIT", "VALUES", "PRAGMA", "EXPLAIN"])
-    });
+    let ends = ["LIMIT", "VALUES", "PRAGMA", "EXPLAIN"];
+    let has_own_end = words.iter().any(|it| it.depth == 0 && it.is_any(&ends));
     let sql = &sql[..last.end()];
     Ok(match has_own_end {
         true => sql.to_owned(),

@@ -22,10 +22,9 @@ pub(super) fn all(schema: &mut LocalSchema) -> Result<Vec<(String, String)>, Str
     for object in schema.tables.iter().chain(&schema.triggers) {
         let tokens = Vec::from_iter(tokens(&object.sql));
         // SQLite gives a name to all CHECKs that follow it, up to the next comma.
-        let (mut name, mut depth, mut check) = (None, 0, None);
+        let (mut name, mut check) = (None, None);
         for (at, token) in tokens.iter().enumerate() {
             let mut found = |text: &str| all.push((object.table.clone(), text.to_owned()));
-            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
             match &tokens[at + 1..] {
                 [next, ..] if token.is("CONSTRAINT") => name = Some(next.text),
                 [_, first, ..] if token.is("CHECK") => check = Some(first),
@@ -33,8 +32,8 @@ pub(super) fn all(schema: &mut LocalSchema) -> Result<Vec<(String, String)>, Str
                     found(&unquoted(text.text))
                 }
                 _ if token.is("REFERENCES") => found(Conflict::FOREIGN_KEY),
-                _ if depth == 1 && token.is(",") => name = None,
-                _ => match check.take_if(|_| depth == 1) {
+                _ if token.depth == 1 && token.is(",") => name = None,
+                _ => match check.take_if(|_| token.depth == 1) {
                     // If an expression begins with a quote, SQLite's error has only what is inside that quote.
                     Some(first) if name.is_some() || unquoted(first.text) != first.text => {
                         found(&unquoted(name.unwrap_or(first.text)));

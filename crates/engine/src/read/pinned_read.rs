@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::render::ResultSink;
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{Verb, head, statements};
 use tidemark_protocol::{Position, Statement};
 
 use crate::database::{Database, read_error, run_on};
@@ -148,10 +148,8 @@ impl PinnedRead {
 
 /// Whether the SQL is a single SAVEPOINT, RELEASE or ROLLBACK statement.
 fn is_about_savepoint(statement: &Statement) -> bool {
-    let mut tokens = tokens(&statement.sql);
-    let verb = tokens.next();
-    verb.is_some_and(|it| it.is_any(&["SAVEPOINT", "RELEASE", "ROLLBACK"]))
-        && tokens.skip_while(|it| !it.ends_statement).nth(1).is_none()
+    let verb = head(&statement.sql).action();
+    (verb.is_about_savepoint() || verb == Verb::Rollback) && statements(&statement.sql).count() == 1
 }
 
 impl Drop for PinnedRead {

@@ -19,7 +19,7 @@ use std::ffi::CString;
 
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::dump::quoted;
-use tidemark_protocol::sql::{skip_to_statement, tokens, unquoted};
+use tidemark_protocol::sql::{head, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -86,15 +86,14 @@ impl Alteration {
         let Some((database, name)) = &prepared.facts().altered_table else {
             return Ok(None);
         };
-        // ALTER TABLE [database.]table verb [COLUMN] column
-        let words: Vec<_> = tokens(skip_to_statement(prepared.sql())).take(8).collect();
-        let is_qualified = words.get(3).is_some_and(|word| word.is("."));
-        let change = match words.get(if is_qualified { 5 } else { 3 }..) {
-            Some([verb, ..]) if verb.is("ADD") => Change::Add,
-            Some([verb, _, column, ..]) if verb.is("ALTER") => {
+        // The table's name is followed by: verb [COLUMN] column
+        let rest = head(prepared.sql()).table().map_or("", |it| it.rest);
+        let change = match Vec::from_iter(tokens(rest).take(3))[..] {
+            [verb, ..] if verb.is("ADD") => Change::Add,
+            [verb, _, column] if verb.is("ALTER") => {
                 Change::Alter(unquoted(column.text).into_owned())
             }
-            Some([verb, next, ..]) if verb.is_any(&["RENAME", "DROP"]) && !next.is("TO") => {
+            [verb, next, ..] if verb.is_any(&["RENAME", "DROP"]) && !next.is("TO") => {
                 Change::RenameOrDrop
             }
             _ => return Ok(None),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, old_groups};
 use tidemark_protocol::render::ResultSink;
-use tidemark_protocol::sql::skip_to_statement;
+use tidemark_protocol::sql::{Head, Verb, first_statement, head, skip_to_statement, statements};
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NO_OP;
@@ -13,7 +13,6 @@ use super::errors::{error_with_code, failure, nul_byte_error, own_error};
 use super::request_texts::Text;
 use super::run::{Run, WRONG_PARAM_COUNT};
 use super::schema::SchemaChange;
-use super::statement_kind::{StatementKind, Verb, is_vacuum_into};
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
 use crate::sabotage;
@@ -75,10 +74,10 @@ impl Sql {
         let mut window = SqlBuffer::new(text.sql, self.connection.statement_bytes_max());
         run.start = text.sql.len() - first.len();
         while run.start < text.sql.len() {
-            let head = StatementKind::of(&text.sql[run.start..]);
+            let head = head(&text.sql[run.start..]);
             self.before_statement(run);
-            let is_defining = head.verb == Verb::Define;
-            if head.verb != Verb::Other && run.options.access == Access::Write {
+            let is_defining = defines(head);
+            if !is_plain(head) && run.options.access == Access::Write {
                 self.choose_stored_results(text.sql);
                 // Even compiling can change the schema. So can the end of a script, in the place of one of its PRAGMAs.
                 if is_defining || run.options.rules == Rules::Script {
@@ -136,7 +135,7 @@ impl Sql {
     fn run_next<S: ResultSink>(
         &mut self,
         text: Text<'_>,
-        head: StatementKind,
+        head: Head<'_>,
         window: &mut SqlBuffer<'_>,
         run: &mut Run<'_>,
         sink: &mut S,
@@ -162,6 +161,11 @@ impl Sql {
         let Some(mut prepared) = prepared else {
             return Ok(next);
         };
+        debug_assert!(
+            is_compiled_from(&prepared, head),
+            "SQLite did not compile {:?}",
+            head.verb
+        );
         if !rest.is_empty() && prepared.parameter_count() > 0 && !head.is_explained {
             let message = "When executing multiple SQL statements in a single call, only \
                            the last statement can have parameters.";
@@ -170,7 +174,7 @@ impl Sql {
         self.check_double_quotes(&prepared, run.statement, run)?;
         let params = if rest.is_empty() { text.params } else { &[] };
         let is_last = rest.is_empty() && run.in_last_text;
-        let is_vacuum = head.verb == Verb::Vacuum && !head.is_explained && !run.describe_only;
+        let is_vacuum = head.action() == Verb::Vacuum && !run.describe_only;
         if is_vacuum && run.options.access == Access::Write {
             self.run_vacuum((prepared, params), sql, is_last, run, sink)?;
             return Ok(next);
@@ -189,7 +193,7 @@ impl Sql {
             self.record_drops(watched, statement)?;
         }
         // Cache only plain statements. Others may take effect when compiled, or are authorized depending on the context.
-        let is_plain = head.verb == Verb::Other
+        let is_plain = is_plain(head)
             && !head.is_explained
             && run.options.rules == Rules::Request
             && !prepared.facts().savepoint;
@@ -208,7 +212,7 @@ impl Sql {
     fn compile(
         &mut self,
         sql: &CStr,
-        head: StatementKind,
+        head: Head<'_>,
         kept: bool,
         run: &Run<'_>,
     ) -> Result<(Option<Prepared>, usize), RunError> {
@@ -230,7 +234,7 @@ impl Sql {
         let _account = connection.open_account();
         let (mut compiled, mut facts) = prepare();
         if sabotage::trusts_schema_version()
-            && head.verb != Verb::Define
+            && !defines(head)
             && (compiled.is_err() || head.is_explained || run.describe_only)
         {
             self.read_schema();
@@ -238,7 +242,7 @@ impl Sql {
         }
         // The double-quoted words may come from a schema that SQLite has just loaded.
         let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
-        if head.verb != Verb::Define && is_in_doubt {
+        if !defines(head) && is_in_doubt {
             (compiled, facts) = prepare();
         }
         // Check for failures even after a success: libSQL ignores errors while it drops a vector index's tables.
@@ -254,7 +258,7 @@ impl Sql {
         // SQLite raises its estimate of a table's rows already while it compiles a CREATE INDEX, which may never run.
         let may_run =
             run.options.access == Access::Write && !head.is_explained && !run.describe_only;
-        if head.verb == Verb::Define && facts.schema && !(may_run && compiled.is_ok()) {
+        if defines(head) && facts.schema && !(may_run && compiled.is_ok()) {
             self.schema_change = SchemaChange::Outdated;
         }
         self.has_savepoints |= facts.savepoint;
@@ -309,5 +313,48 @@ impl Sql {
             return refused(message, Code::ERROR);
         }
         self.run_one(&mut prepared, params, is_last, run, sink)
+    }
+}
+
+/// Whether a statement changes the parsed schema. Even *compiling* one can write, because that is when libSQL creates and drops the
+/// tables of a vector index.
+fn defines(head: Head<'_>) -> bool {
+    head.verb.changes_schema() || head.verb == Verb::Analyze
+}
+
+fn is_plain(head: Head<'_>) -> bool {
+    !defines(head) && !matches!(head.verb, Verb::Pragma | Verb::Vacuum)
+}
+
+/// Whether SQLite agrees with what the first words of a statement say.
+fn is_compiled_from(prepared: &Prepared, head: Head<'_>) -> bool {
+    let (facts, verb) = (prepared.facts(), head.action());
+    (facts.rows || !verb.changes_rows())
+        && (facts.savepoint || !verb.is_about_savepoint())
+        && (prepared.is_read_only() || verb != Verb::Select)
+}
+
+/// Whether a text is `VACUUM`, perhaps with the name of a schema, and nothing else.
+pub(super) fn is_vacuum(sql: &str) -> bool {
+    head(sql).action() == Verb::Vacuum && !is_vacuum_into(sql) && statements(sql).count() == 1
+}
+
+/// Whether the VACUUM that a text begins with writes to another file.
+fn is_vacuum_into(sql: &str) -> bool {
+    first_statement(head(sql).rest).any(|word| word.is("INTO"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_vacuum_by_itself_is_one() {
+        for sql in ["VACUUM", " vacuum main ;; -- end", "VACUUM;"] {
+            assert!(is_vacuum(sql), "{sql}");
+        }
+        for sql in ["VACUUM INTO 'f'", "VACUUM main INTO 'f'", "VACUUM; ANALYZE"] {
+            assert!(!is_vacuum(sql), "{sql}");
+        }
     }
 }

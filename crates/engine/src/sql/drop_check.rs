@@ -6,12 +6,12 @@
 
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::failure_texts;
+use tidemark_protocol::sql::{Head, SavepointOp, Verb};
 
 use super::authorizer::StatementFacts;
 use super::errors::{error_with_code, failure, own_error};
 use super::run::Run;
 use super::run_control::Control;
-use super::statement_kind::{StatementKind, Verb};
 use super::table_drops::{BeforeStatement, DropEffects, Step};
 use super::{Access, RunError, Sql};
 use crate::ffi::Code;
@@ -32,17 +32,17 @@ pub(super) struct DropCheck {
 
 impl DropCheck {
     /// Keeps the effects in step with a statement that sets, releases or returns to a savepoint.
-    fn follow_savepoint(&mut self, step: &Step) {
+    fn follow_savepoint(&mut self, step: &SavepointOp) {
         // A savepoint that is not in the list is older than the check.
         let find = |name: &str| self.savepoints.iter().rposition(|(it, _)| it == name);
-        if let Step::Savepoint(name) = step {
-            self.savepoints.push((name.clone(), self.effects.clone()));
-        } else if let Step::Release(name) = step {
-            self.savepoints.truncate(find(name).unwrap_or(0));
-        } else if let Step::RollBackTo(name) = step {
-            self.savepoints.truncate(find(name).map_or(0, |at| at + 1));
-            let saved = self.savepoints.last().map(|(_, effects)| effects.clone());
-            self.effects = saved.unwrap_or_default();
+        match step {
+            SavepointOp::Set(name) => self.savepoints.push((name.clone(), self.effects.clone())),
+            SavepointOp::Release(name) => self.savepoints.truncate(find(name).unwrap_or(0)),
+            SavepointOp::RollBackTo(name) => {
+                self.savepoints.truncate(find(name).map_or(0, |at| at + 1));
+                let saved = self.savepoints.last().map(|(_, effects)| effects.clone());
+                self.effects = saved.unwrap_or_default();
+            }
         }
     }
 }
@@ -52,12 +52,12 @@ impl Sql {
     pub(super) fn watch_for_drops(
         &mut self,
         sql: &str,
-        head: StatementKind,
+        head: Head<'_>,
         facts: &StatementFacts,
         run: &Run<'_>,
     ) -> Result<Option<BeforeStatement>, RunError> {
         // Without foreign keys, a drop deletes no rows first.
-        let may_begin = head.verb == Verb::Define
+        let may_begin = head.verb == Verb::Drop
             && run.options.access == Access::Write
             && !self.settings.contains_key(FOREIGN_KEYS);
         if run.describe_only || (self.drop_check.is_none() && !may_begin) {
@@ -73,14 +73,18 @@ impl Sql {
         let Some(check) = &self.drop_check else {
             return Ok(None);
         };
-        if matches!(step, Step::Savepoint(_)) && check.savepoints.len() >= SAVEPOINTS_MAX {
+        if matches!(step, Step::Savepoint(SavepointOp::Set(_)))
+            && check.savepoints.len() >= SAVEPOINTS_MAX
+        {
             let message = format!(
                 "more than {SAVEPOINTS_MAX} savepoints would be open after a DROP TABLE that is checked; release some"
             );
             return Err(error_with_code(message, Code(Code::ERROR), statement));
         }
-        let watched = check.effects.before(&self.connection, step).map(Some);
-        watched.map_err(|code| failure(&self.connection, code, None, statement, DOING))
+        let watched = check.effects.before(&self.connection, step, &facts.written);
+        watched
+            .map(Some)
+            .map_err(|code| failure(&self.connection, code, None, statement, DOING))
     }
 
     /// Records the rows that a statement lost, restored or duplicated. Call this after it has succeeded.
@@ -92,7 +96,9 @@ impl Sql {
         let Some(check) = &mut self.drop_check else {
             return Ok(());
         };
-        check.follow_savepoint(&watched.step);
+        if let Step::Savepoint(step) = &watched.step {
+            check.follow_savepoint(step);
+        }
         let Err(code) = check.effects.after(&self.connection, watched) else {
             return Ok(());
         };

@@ -1,6 +1,6 @@
 //! Tells from a transaction's statements whether it deletes rows or is a migration. Both may pass a database's size limit.
 
-use tidemark_protocol::sql::{Token, TokenKind, skip_to_statement, tokens, unquoted};
+use tidemark_protocol::sql::{Head, TokenKind, Verb, head, lower_name, tokens};
 use tidemark_protocol::{Right, Rules};
 
 use super::RunOptions;
@@ -42,13 +42,11 @@ impl Purpose {
             self.has_new_schema |= has_new_schema;
         }
         if facts.schema {
-            self.inserts |= creates_table_from_select(prepared.sql());
+            self.inserts |= creates_table_from_select(head(prepared.sql()));
         } else if !self.inserts {
-            match verb(prepared.sql()) {
-                Verb::Delete => self.deletes = true,
-                Verb::Insert => self.inserts = true,
-                Verb::Other => {}
-            }
+            let verb = verb(prepared.sql());
+            self.deletes |= verb == Verb::Delete;
+            self.inserts = verb == Verb::Insert;
         }
     }
 }
@@ -68,49 +66,28 @@ pub(super) fn is_migration_table(name: &str) -> bool {
     MIGRATION_TABLES.into_iter().any(has)
 }
 
-fn creates_table_from_select(sql: &str) -> bool {
-    let mut head = tokens(skip_to_statement(sql)).take_while(|it| !it.is("("));
-    head.next().is_some_and(|it| it.is("CREATE"))
-        && head.next().is_some_and(|it| it.is("TABLE"))
-        && head.any(|it| it.is("AS"))
+fn creates_table_from_select(head: Head<'_>) -> bool {
+    let table = head.table().filter(|_| head.verb == Verb::Create);
+    table.is_some_and(|table| tokens(table.rest).next().is_some_and(|it| it.is("AS")))
 }
 
-#[derive(PartialEq, Eq, Debug)]
-enum Verb {
-    Delete,
-    Insert,
-    Other,
-}
-
-/// Classifies a statement that writes, behind any `WITH` clause.
+/// Returns a statement's verb. `INSERT INTO search(search, rowid, body) VALUES ('delete', …)` is how FTS5 removes a row.
 fn verb(sql: &str) -> Verb {
-    let (mut rest, mut depth) = (tokens(skip_to_statement(sql)), 0_usize);
-    while let Some(token) = rest.next() {
-        depth = (depth + usize::from(token.is("("))).saturating_sub(usize::from(token.is(")")));
-        if depth > 0 {
-            continue;
-        }
-        if token.is_any(&["INSERT", "REPLACE"]) {
-            return match is_search_deletion(rest.take(COMMAND_TOKENS_MAX)) {
-                true => Verb::Delete,
-                false => Verb::Insert,
-            };
-        } else if token.is("DELETE") {
-            return Verb::Delete;
-        } else if token.is("UPDATE") {
-            break;
-        }
+    let head = head(sql);
+    let Some(table) = head.table().filter(|_| head.verb == Verb::Insert) else {
+        return head.verb;
+    };
+    let mut rest = tokens(table.rest).take(COMMAND_TOKENS_MAX);
+    let is_deletion = rest.next().is_some_and(|it| it.is("("))
+        && rest
+            .next()
+            .is_some_and(|it| lower_name(it.text) == table.name)
+        && rest.any(|it| it.kind == TokenKind::Literal && it.text == "'delete'");
+    if is_deletion {
+        Verb::Delete
+    } else {
+        Verb::Insert
     }
-    Verb::Other
-}
-
-/// Whether an `INSERT` continues as in `INTO search(search, rowid, body) VALUES ('delete', …)`, which is how FTS5 removes a row.
-fn is_search_deletion<'t>(mut rest: impl Iterator<Item = Token<'t>>) -> bool {
-    let table = rest.by_ref().take_while(|it| !it.is("(")).last();
-    let is_command = table.zip(rest.next()).is_some_and(|(table, column)| {
-        unquoted(table.text).eq_ignore_ascii_case(&unquoted(column.text))
-    });
-    is_command && rest.any(|it| it.kind == TokenKind::Literal && it.text == "'delete'")
 }
 
 #[cfg(test)]
@@ -161,7 +138,7 @@ mod tests {
                 "WITH n AS (SELECT 1) REPLACE INTO t SELECT * FROM n",
                 Verb::Insert,
             ),
-            ("UPDATE OR REPLACE t SET a = replace(a, 1, 2)", Verb::Other),
+            ("UPDATE OR REPLACE t SET a = replace(a, 1, 2)", Verb::Update),
         ] {
             assert_eq!(verb(sql), expected, "{sql}");
         }

@@ -20,7 +20,7 @@
 use std::ffi::CString;
 
 use tidemark_protocol::render::AnswerLimit;
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{Verb, head};
 
 use super::errors::{engine_error, error_with_code, failure};
 use super::{RunError, Sql};
@@ -120,7 +120,7 @@ impl Sql {
 
     /// Fails if the schema is too large after this statement. A DROP passes.
     pub(super) fn check_schema_size(&self, sql: &str, statement: usize) -> Result<(), RunError> {
-        if tokens(sql).next().is_some_and(|word| word.is("DROP")) {
+        if head(sql).verb == Verb::Drop {
             return Ok(());
         }
         let (connection, limit) = (&self.connection, self.connection.schema_bytes_max());

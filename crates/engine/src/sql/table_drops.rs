@@ -64,13 +64,19 @@ pub(super) struct BeforeStatement {
 }
 
 impl DropEffects {
+    /// Reads the tables that a statement may harm. `written` has those that SQLite has compiled it to change.
     pub(super) fn before(
         &self,
         connection: &Connection,
         step: Step,
+        written: &[String],
     ) -> Result<BeforeStatement, Code> {
-        let mut tables = Vec::new();
-        for name in self.tables_at_risk(connection, &step)? {
+        let (mut at_risk, mut tables) = (self.tables_at_risk(connection, &step)?, Vec::new());
+        if let Step::Drop(dropped) = &step {
+            let written = written.iter().map(|name| name.to_ascii_lowercase());
+            at_risk.extend(written.filter(|name| name != dropped && !name.starts_with("sqlite_")));
+        }
+        for name in at_risk {
             let contents = match self.loss_of(&name) {
                 Some(loss) => Some(loss.before.clone()),
                 None => TableDigest::read(connection, &name)?,
@@ -165,11 +171,7 @@ impl DropEffects {
             Step::DropColumn(table) if self.loss_of(&table).is_some_and(|it| !it.was_read) => {
                 self.resolve_losses(connection, None)?;
             }
-            Step::DropColumn(_)
-            | Step::Savepoint(_)
-            | Step::Release(_)
-            | Step::RollBackTo(_)
-            | Step::Other => {}
+            Step::DropColumn(_) | Step::Savepoint(_) | Step::Other => {}
         }
         Ok(())
     }

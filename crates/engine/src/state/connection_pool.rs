@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tidemark_host::DiskPath;
 use tidemark_protocol::render::ResultSink;
-use tidemark_protocol::sql::begins_with_any;
+use tidemark_protocol::sql::{Verb, head};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Seq, Statement};
 use tidemark_rows::SchemaRow;
 
@@ -50,9 +50,6 @@ const COMPARED_PAGES_MAX: usize = 1024;
 /// The parts of the file header that SQLite keeps with a connection or its schema. The others count changes and pages, or belong to the
 /// application.
 pub(crate) const HEADER_FIELDS: [Range<usize>; 4] = [16..24, 40..60, 64..68, 72..92];
-const VERBS: [&str; 7] = [
-    "SELECT", "UPDATE", "INSERT", "DELETE", "WITH", "REPLACE", "VALUES",
-];
 
 /// The shared connections of a node. Clones refer to the same ones.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -129,7 +126,8 @@ pub(crate) fn schema_to_share(
 
 /// Whether a text is a single statement that reads or changes rows.
 fn is_plain(statement: &Statement) -> bool {
-    begins_with_any(&statement.sql, &VERBS) && Sql::is_single(std::slice::from_ref(statement))
+    let verb = head(&statement.sql).action();
+    (verb == Verb::Select || verb.changes_rows()) && Sql::is_single(std::slice::from_ref(statement))
 }
 
 impl KnownSchema {

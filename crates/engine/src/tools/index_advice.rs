@@ -16,7 +16,7 @@ mod schema_copy;
 use std::time::Instant;
 
 use tidemark_protocol::index_advice::{IndexAdvice, SuggestedIndex};
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{self, Verb};
 
 use self::candidates::{Candidates, Index};
 use self::cost::cost;
@@ -46,14 +46,8 @@ impl Database {
 
 /// Returns the statements of a text that search for rows.
 fn planned_statements(sql: &str) -> Vec<&str> {
-    const VERBS: [&str; 6] = ["SELECT", "WITH", "UPDATE", "DELETE", "INSERT", "REPLACE"];
-    let tokens: Vec<_> = tokens(sql).collect();
-    let statements = tokens.split(|token| token.ends_statement);
-    let texts = statements.filter_map(|statement| {
-        let (first, last) = (statement.first()?, statement.last()?);
-        first.is_any(&VERBS).then(|| &sql[first.start..last.end()])
-    });
-    texts.collect()
+    let searches = |verb: Verb| verb == Verb::Select || verb.changes_rows();
+    Vec::from_iter(sql::statements(sql).filter(|it| searches(sql::head(it).action())))
 }
 
 fn advise(copy: &SchemaCopy, statements: &[&str]) -> Result<IndexAdvice, RunError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::live::{Body, ETag, Precondition};
 use tidemark_protocol::render::{Tally, ValueForm};
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{self, Verb};
 use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value, failure_texts};
 use tokio::time::Instant;
 
@@ -42,9 +42,7 @@ impl Query {
 
     /// Fails unless the SQL is one statement.
     pub(super) fn check_single(&self) -> Result<(), Failure> {
-        let mut tokens = tokens(&self.statement.sql).skip_while(|token| token.ends_statement);
-        let first = tokens.by_ref().take_while(|token| !token.ends_statement);
-        if first.count() > 0 && tokens.all(|token| token.ends_statement) {
+        if sql::statements(&self.statement.sql).count() == 1 {
             return Ok(());
         }
         let text = "Invalid property: sql => expected exactly one statement";
@@ -53,8 +51,8 @@ impl Query {
 
     /// Whether the query may change the settings of its connection, which the live queries of a round share.
     pub(super) fn may_be_pragma(&self) -> bool {
-        let first = tokens(&self.statement.sql).find(|token| !token.ends_statement);
-        first.is_some_and(|token| token.is_any(&["PRAGMA", "EXPLAIN"]))
+        let head = sql::head(&self.statement.sql);
+        head.verb == Verb::Pragma || head.is_explained
     }
 
     /// Returns the type and the bits of each parameter. SQL can tell 0.0 from -0.0, though they are equal as numbers.

@@ -320,29 +320,23 @@ pub(in crate::sql) fn expressions<'t>(
     sql: &'t str,
     keywords: &[&str],
 ) -> impl Iterator<Item = Token<'t>> {
-    let (mut depth, mut follows_keyword) = (0, false);
+    let (mut outer_depth, mut follows_keyword) = (None, false);
     tokens(sql).filter(move |token| {
-        let is_inside = depth > 0 || (follows_keyword && token.is("("));
-        if is_inside {
-            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        if follows_keyword && token.is("(") {
+            outer_depth.get_or_insert(token.depth - 1);
         }
         follows_keyword = token.is_any(keywords);
+        let is_inside = outer_depth.is_some();
+        outer_depth.take_if(|depth| *depth == token.depth);
         is_inside
     })
 }
 
 /// The tokens of each column and table constraint of a `CREATE TABLE`.
 fn parts(sql: &str) -> Vec<Vec<&str>> {
-    let (mut parts, mut part, mut depth) = (Vec::new(), Vec::new(), 0);
-    for token in tokens(sql) {
-        if depth == 1 && token.is_any(&[",", ")"]) {
-            parts.push(std::mem::take(&mut part));
-        } else if depth > 0 {
-            part.push(token.text);
-        }
-        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
-    }
-    parts
+    let body = Vec::from_iter(tokens(sql).filter(|it| it.depth > 0).skip(1));
+    let parts = body.split(|it| it.depth == 1 && it.is(","));
+    Vec::from_iter(parts.map(|part| Vec::from_iter(part.iter().map(|it| it.text))))
 }
 
 pub(super) fn integer(value: &Value) -> i64 {

@@ -1,6 +1,6 @@
 //! Which table a statement writes, and which it reads.
 
-use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::sql::{SavepointOp, Verb, first_statement, head, lower_name, tokens};
 
 /// A statement's effect, as far as the check of drops needs it. Names are in lower case.
 #[derive(PartialEq, Eq, Debug)]
@@ -20,9 +20,7 @@ pub(in crate::sql) enum Step {
     },
     /// An `ALTER TABLE` that drops a column of this table.
     DropColumn(String),
-    Savepoint(String),
-    Release(String),
-    RollBackTo(String),
+    Savepoint(SavepointOp),
     Other,
 }
 
@@ -40,62 +38,51 @@ pub(in crate::sql) struct CopyRows {
 
 impl Step {
     pub(in crate::sql) fn of(sql: &str) -> Self {
-        if let Some(step) = Self::of_savepoint(sql) {
-            return step;
-        }
-        let has_from = tokens(sql).any(|token| token.is("from"));
-        let changes_schema = tokens(sql).take(1).any(|it| it.is_any(&["drop", "alter"]));
-        if !has_from && !changes_schema {
-            return Self::Other;
-        }
-        let mut words: Vec<String> = Vec::new();
-        // Where the statement itself begins, after any WITH.
-        let (mut verb, mut depth) = (None, 0);
-        for token in tokens(sql).filter(|token| !token.is_any(&["if", "not", "exists", ";"])) {
-            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
-            let is_verb = token.is_any(&["insert", "replace", "update", "delete", "select"]);
-            if depth == 0 && (is_verb || (words.is_empty() && !token.is("with"))) {
-                verb.get_or_insert(words.len());
-            }
-            if !token.is(".") {
-                words.push(unquoted(token.text).to_ascii_lowercase());
-            } else if words.last().is_some_and(|it| it == "main") {
-                words.pop();
-            } else {
-                words.push(".".to_owned());
-            }
-        }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let head = &words[verb.unwrap_or(0).min(words.len())..];
-        match *head {
-            ["drop", "table", table] => Self::Drop(table.to_owned()),
-            ["delete", "from", table] => Self::Empty(table.to_owned()),
-            ["alter", "table", from, "rename", "to", to] => Self::Rename {
-                from: from.to_owned(),
-                to: to.to_owned(),
-            },
-            ["alter", "table", table, "rename", .., from, "to", to] => Self::RenameColumn {
-                table: table.to_owned(),
-                from: from.to_owned(),
-                to: to.to_owned(),
-            },
-            ["alter", "table", table, "drop", ..] => Self::DropColumn(table.to_owned()),
-            ["insert" | "replace", "into", table, ..]
-            | ["insert", "or", _, "into", table, ..]
-            | ["update", "or", _, table, ..]
-            | ["update", table, ..]
-            | ["create", "table", table, ..]
-            | ["create", _, "table", table, ..] => {
-                let pairs = words.windows(2);
-                let sources = pairs.filter(|it| ["from", "join"].contains(&it[0]) && it[1] != "(");
-                let names = words.iter().skip_while(|word| **word != "from");
+        let head = head(sql);
+        let Some(named) = head.table() else {
+            return head.savepoint().map_or(Self::Other, Self::Savepoint);
+        };
+        let table = match named.schema.filter(|it| it != "main") {
+            Some(schema) => format!("{schema}.{}", named.name),
+            None => named.name,
+        };
+        match (head.verb, first_statement(named.rest).next()) {
+            (Verb::Drop, _) => Self::Drop(table),
+            (Verb::Delete, None) => Self::Empty(table),
+            (Verb::Alter, _) => Self::of_alteration(table, &words(named.rest)),
+            (Verb::Insert | Verb::Update | Verb::Create, _)
+                if tokens(sql).any(|it| it.is("from")) =>
+            {
+                let words = words(sql);
+                let is_source =
+                    |it: &&[String]| ["from", "join"].contains(&&*it[0]) && it[1] != "(";
+                let verb = &sql[..sql.len() - named.rest.len()];
                 Self::Copy(CopyRows {
-                    table: table.to_owned(),
-                    replaces: matches!(head, ["replace", ..] | ["insert", "or", "replace", ..]),
-                    sources: sources.map(|pair| pair[1].to_owned()).collect(),
-                    names: names.map(|name| (*name).to_owned()).collect(),
+                    table,
+                    replaces: head.verb == Verb::Insert
+                        && tokens(verb).any(|it| it.depth == 0 && it.is("replace")),
+                    sources: Vec::from_iter(
+                        words.windows(2).filter(is_source).map(|it| it[1].clone()),
+                    ),
+                    names: words.into_iter().skip_while(|it| it != "from").collect(),
                 })
             }
+            _ => Self::Other,
+        }
+    }
+
+    fn of_alteration(table: String, words: &[String]) -> Self {
+        match Vec::from_iter(words.iter().map(String::as_str))[..] {
+            ["rename", "to", to] => Self::Rename {
+                from: table,
+                to: to.to_owned(),
+            },
+            ["rename", .., from, "to", to] => Self::RenameColumn {
+                table,
+                from: from.to_owned(),
+                to: to.to_owned(),
+            },
+            ["drop", ..] => Self::DropColumn(table),
             _ => Self::Other,
         }
     }
@@ -108,17 +95,17 @@ impl Step {
         let table = format!("temp.{}", copy.table);
         Self::Copy(CopyRows { table, ..copy })
     }
+}
 
-    fn of_savepoint(sql: &str) -> Option<Self> {
-        let mut words = tokens(sql).filter(|token| !token.is(";"));
-        let step = match words.next()? {
-            verb if verb.is("savepoint") => Self::Savepoint,
-            verb if verb.is("release") => Self::Release,
-            verb if verb.is("rollback") && words.any(|it| it.is("to")) => Self::RollBackTo,
-            _ => return None,
-        };
-        Some(step(unquoted(words.last()?.text).to_ascii_lowercase()))
+/// Returns the tokens of a statement as SQLite compares names, and without `main.` before them.
+fn words(sql: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    for token in first_statement(sql) {
+        if !token.is(".") || words.pop_if(|it| it == "main").is_none() {
+            words.push(lower_name(token.text));
+        }
     }
+    words
 }
 
 /// Returns the tables that the statements in a trigger's body write, with their quotes.
