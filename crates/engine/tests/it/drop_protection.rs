@@ -123,6 +123,18 @@ fn the_check_follows_temporary_triggers() {
 }
 
 #[test]
+fn the_check_follows_the_keys_of_temporary_tables() {
+    let sql = "CREATE TABLE note AS SELECT 1 AS id;
+        CREATE TEMP TABLE a (id PRIMARY KEY); CREATE TEMP TABLE b (a REFERENCES a ON DELETE CASCADE);
+        INSERT INTO a VALUES (1); INSERT INTO b VALUES (1);
+        CREATE TEMP TRIGGER first AFTER DELETE ON post BEGIN DELETE FROM a; END;
+        CREATE TEMP TRIGGER second AFTER DELETE ON b BEGIN DELETE FROM note; END;
+        DROP TABLE room; DROP TABLE post;";
+    let refusal = rooms(true).refused(sql);
+    assert!(refusal.contains(r#"deletes rows of "note""#), "{refusal}");
+}
+
+#[test]
 fn the_check_follows_savepoints() {
     for (sql, is_refused) in [
         (

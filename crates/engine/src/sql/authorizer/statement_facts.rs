@@ -70,7 +70,9 @@ impl StatementFacts {
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
         self.temporary |= action.writes_temp();
-        self.targets_temporary |= action.targets_temp_table();
+        // The action of a foreign key does not count as indirect, but it comes after the statement's own.
+        self.targets_temporary |=
+            action.targets_temp_table() && self.written.iter().all(|it| it.starts_with("sqlite_"));
         if let (c::SQLITE_PRAGMA | c::SQLITE_READ, Some(name)) = (action.code, action.first) {
             self.checks_integrity |= among(&INTEGRITY_PRAGMAS, name);
             self.analyzes |= among(&["optimize", "pragma_optimize"], name);
