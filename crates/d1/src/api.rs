@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::Method;
 use tidemark_gateway::routing::{
-    Entry, delete, get, methods_and_paths, patch, post, put, router_of, with_fallbacks,
+    Entry, Listed, delete, get, list, patch, post, put, router_of, with_fallbacks,
 };
 use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig, SigningKey};
 use tidemark_protocol::changes::ChangeSource;
@@ -59,7 +58,6 @@ impl Api for D1Gateway {
     fn router(self: Arc<Self>) -> Router {
         let router = router_of(entries(), &self);
         let own = with_fallbacks(router.clone(), &self.gateway);
-        // Turso documents its Platform API, so these routes are not in `entries` or `openapi.json`.
         router.merge(platform::routes(&self, &own))
     }
 
@@ -71,9 +69,8 @@ impl Api for D1Gateway {
     }
 }
 
-/// Returns this crate's methods and paths, as `openapi.json` has them.
-pub fn routes() -> Vec<(Method, &'static str)> {
-    methods_and_paths(entries())
+pub fn routes() -> Vec<Listed> {
+    [list(entries()), platform::listed()].concat()
 }
 
 /// The path of the databases, or one below it.
@@ -83,7 +80,6 @@ macro_rules! databases {
     };
 }
 
-/// The routes that `openapi.json` must describe.
 fn entries() -> Vec<Entry<D1Gateway>> {
     vec![
         get(databases!(""), databases::list),

@@ -26,6 +26,7 @@ use tidemark_gateway::http::header::SEC_FETCH_SITE;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::peer_failure::refusal;
 use tidemark_gateway::metrics::Route;
+use tidemark_gateway::routing::Listed;
 use tidemark_protocol::d1::{Envelope, malformed};
 use tidemark_protocol::{Failure, FailureKind, headers};
 use tower::ServiceExt as _;
@@ -45,12 +46,13 @@ const PATHS: [&str; 8] = [
     "/v2/organizations",
 ];
 /// The headers that are copied to the internal requests. At most one of those changes anything, so they can share a request id.
-const COPIED_HEADERS: [HeaderName; 7] = [
+const COPIED_HEADERS: [HeaderName; 8] = [
     AUTHORIZATION,
     HOST,
     ORIGIN,
     SEC_FETCH_SITE,
     HeaderName::from_static(headers::DEADLINE),
+    HeaderName::from_static(headers::READ_ONLY),
     HeaderName::from_static(headers::REQUEST_ID),
     HeaderName::from_static(headers::RETRY),
 ];
@@ -65,6 +67,11 @@ pub(crate) fn routes(gateway: &Arc<D1Gateway>, own: &Router) -> Router {
     };
     let router = PATHS.into_iter().fold(Router::new(), add);
     router.with_state((Arc::clone(gateway), own.clone()))
+}
+
+/// Returns the API's prefixes, below which all methods arrive. Turso documents them, so `openapi.json` does not.
+pub(crate) fn listed() -> Vec<Listed> {
+    Vec::from(PATHS.map(|path| (Method::GET, path, false)))
 }
 
 /// One request to the API.

@@ -32,28 +32,44 @@ type ResponseFuture = BoxFuture<'static, Response>;
 pub struct Entry<S> {
     method: Method,
     path: &'static str,
+    is_described: bool,
     /// The handler is boxed, so that axum's routing is compiled once and not for each handler.
     handler: Box<dyn Fn(Request, Arc<S>) -> ResponseFuture + Send + Sync>,
 }
 
-/// The gateway's own routes that `openapi.json` must describe.
+/// A route's method and path, and whether `openapi.json` must describe it.
+pub type Listed = (Method, &'static str, bool);
+
+impl<S> Entry<S> {
+    /// Marks a route that `openapi.json` leaves out.
+    #[must_use]
+    pub fn undescribed(mut self) -> Self {
+        self.is_described = false;
+        self
+    }
+}
+
 fn entries() -> Vec<Entry<Gateway>> {
     vec![
         get("/tidemark/v1/openapi.json", openapi::description),
         get(HEALTH, monitoring::health),
         get(READY, monitoring::ready),
         get("/metrics", monitoring::metrics),
+        get("/console/{file}", console::asset).undescribed(),
     ]
 }
 
-/// Returns the gateway's own methods and paths, as `openapi.json` has them. The crate of each API lists its own.
-pub fn routes() -> Vec<(Method, &'static str)> {
-    methods_and_paths(entries())
+/// Returns the gateway's own routes. The crate of each API lists its own.
+pub fn routes() -> Vec<Listed> {
+    list(entries())
 }
 
-pub fn methods_and_paths<S>(entries: Vec<Entry<S>>) -> Vec<(Method, &'static str)> {
-    let entries = entries.into_iter();
-    entries.map(|entry| (entry.method, entry.path)).collect()
+pub fn list<S>(entries: Vec<Entry<S>>) -> Vec<Listed> {
+    Vec::from_iter(
+        entries
+            .into_iter()
+            .map(|it| (it.method, it.path, it.is_described)),
+    )
 }
 
 /// Builds the gateway of a node, and registers its metrics in `registry`, which `/metrics` then serves. Other routers
@@ -67,11 +83,8 @@ pub fn router(
 ) -> Dispatch {
     let gateway = Arc::new(Gateway::new(node, config.clone(), environment, registry));
     let apis = Vec::from_iter(apis.iter().map(|start| start(&gateway, config)));
-    let mut own = entries();
-    // The console is not part of the OpenAPI description.
-    own.push(get("/console/{file}", console::asset));
     let routers = apis.iter().map(|api| Arc::clone(api).router());
-    let router = routers.fold(router_of(own, &gateway), Router::merge);
+    let router = routers.fold(router_of(entries(), &gateway), Router::merge);
     let router = with_fallbacks(router, &gateway);
     Dispatch::new(
         gateway,
@@ -123,6 +136,7 @@ macro_rules! methods {
             Entry {
                 method: Method::$method,
                 path,
+                is_described: true,
                 handler: Box::new(move |request, state| handler.clone().call(request, state)),
             }
         }

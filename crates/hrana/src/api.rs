@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::Method;
-use tidemark_gateway::routing::{Entry, get, methods_and_paths, post, router_of};
+use tidemark_gateway::routing::{Entry, Listed, get, list, post, router_of};
 use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig};
 
 use crate::bookmark_cache::BookmarkCache;
@@ -34,19 +33,7 @@ pub fn start(gateway: &Arc<Gateway>, _: &GatewayConfig) -> Arc<dyn Api> {
 
 impl Api for HranaGateway {
     fn router(self: Arc<Self>) -> Router {
-        let mut all = entries();
-        // These routes are not part of the OpenAPI description.
-        all.extend([
-            get("/", handlers::root),
-            get("/db/{database}", handlers::database_root),
-            // A client whose URL lacks its trailing slash sends these paths.
-            post("/db/v1/execute", handlers::refuse_missing_name),
-            post("/db/v1/batch", handlers::refuse_missing_name),
-            post("/db/v2/pipeline", handlers::refuse_missing_name),
-            post("/db/v3/pipeline", handlers::refuse_missing_name),
-            post("/db/v3/cursor", handlers::refuse_missing_name),
-        ]);
-        router_of(all, &self)
+        router_of(entries(), &self)
     }
 
     fn answer_directly(&self, request: Request) -> DirectAnswer<'_> {
@@ -59,12 +46,10 @@ impl Api for HranaGateway {
     }
 }
 
-/// Returns this crate's methods and paths, as `openapi.json` has them.
-pub fn routes() -> Vec<(Method, &'static str)> {
-    methods_and_paths(entries())
+pub fn routes() -> Vec<Listed> {
+    list(entries())
 }
 
-/// The routes that `openapi.json` must describe.
 fn entries() -> Vec<Entry<HranaGateway>> {
     vec![
         post("/v1/execute", handlers::execute),
@@ -97,5 +82,13 @@ fn entries() -> Vec<Entry<HranaGateway>> {
             "/db/{database}/sync/{generation}/{from}/{to}",
             embedded::push,
         ),
+        get("/", handlers::root).undescribed(),
+        get("/db/{database}", handlers::database_root).undescribed(),
+        // A client whose URL lacks its trailing slash sends these paths.
+        post("/db/v1/execute", handlers::refuse_missing_name).undescribed(),
+        post("/db/v1/batch", handlers::refuse_missing_name).undescribed(),
+        post("/db/v2/pipeline", handlers::refuse_missing_name).undescribed(),
+        post("/db/v3/pipeline", handlers::refuse_missing_name).undescribed(),
+        post("/db/v3/cursor", handlers::refuse_missing_name).undescribed(),
     ]
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method};
+use axum::http::HeaderMap;
 use axum::response::Response;
-use tidemark_gateway::routing::{Entry, get, methods_and_paths, post, put, router_of};
+use tidemark_gateway::routing::{Entry, Listed, get, list, post, put, router_of};
 use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig};
 use tidemark_protocol::changes::ChangeSource;
 use tidemark_protocol::live::QuerySource;
@@ -50,16 +50,7 @@ pub fn start(gateway: &Arc<Gateway>, config: &GatewayConfig) -> Arc<dyn Api> {
 
 impl Api for LiveGateway {
     fn router(self: Arc<Self>) -> Router {
-        let mut all = entries();
-        // The WebSocket route and the development-only route are not in the OpenAPI description.
-        all.extend([
-            get(
-                "/tidemark/v1/apps/{app}/live",
-                watch::live::open_user_socket,
-            ),
-            post("/tidemark/v1/apps/{app}/test-token", apps::test_token),
-        ]);
-        router_of(all, &self)
+        router_of(entries(), &self)
     }
 
     fn answer_directly(&self, request: Request) -> DirectAnswer<'_> {
@@ -79,12 +70,10 @@ impl Api for LiveGateway {
     }
 }
 
-/// Returns this crate's methods and paths, as `openapi.json` has them.
-pub fn routes() -> Vec<(Method, &'static str)> {
-    methods_and_paths(entries())
+pub fn routes() -> Vec<Listed> {
+    list(entries())
 }
 
-/// The routes that `openapi.json` must describe.
 fn entries() -> Vec<Entry<LiveGateway>> {
     vec![
         get("/tidemark/v1/databases/{database}/query", watch::get::query),
@@ -96,5 +85,11 @@ fn entries() -> Vec<Entry<LiveGateway>> {
         get("/tidemark/v1/apps/{app}/call/{name}", apps::call::call),
         post("/tidemark/v1/apps/{app}/call/{name}", apps::call::call),
         put("/tidemark/v1/apps/{app}/database", apps::ensure_database),
+        get(
+            "/tidemark/v1/apps/{app}/live",
+            watch::live::open_user_socket,
+        )
+        .undescribed(),
+        post("/tidemark/v1/apps/{app}/test-token", apps::test_token).undescribed(),
     ]
 }

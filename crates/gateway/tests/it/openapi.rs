@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use tidemark_gateway::routing::Listed;
 use tidemark_gateway::{DESCRIPTION, routes};
 use tidemark_protocol::cell::{CELL_PATH, JOIN_PATH, REMOVE_PATH, TRANSFER_PATH};
 
@@ -25,18 +26,35 @@ fn described(description: &Value) -> BTreeSet<(String, String)> {
     found
 }
 
-#[test]
-fn every_route_is_described_and_nothing_else() {
-    let all = [
-        routes(),
+fn all_routes() -> impl Iterator<Item = Listed> {
+    let apis = [
         tidemark_d1::routes(),
         tidemark_hrana::routes(),
         tidemark_live::routes(),
     ];
-    let mut routed: BTreeSet<_> = all
-        .into_iter()
-        .flatten()
-        .map(|(method, path)| (method.to_string(), path.to_owned()))
+    routes().into_iter().chain(apis.concat())
+}
+
+#[test]
+fn every_route_has_its_column_in_the_table_of_rules() {
+    let table = include_str!("../../../../tests/tests/cells/rules/routes.txt");
+    let columns = table.lines().filter(|it| !it.starts_with('#'));
+    let columns = columns.filter_map(|line| Some(line.split_once(" |")?.0));
+    let columns = columns.map(|it| it.replace('~', "/client/v4/accounts/{account}/d1/database"));
+    let routed = all_routes().map(|(method, path, _)| format!("{method} {path}"));
+    let (columns, routed) = (BTreeSet::from_iter(columns), BTreeSet::from_iter(routed));
+    let differing = Vec::from_iter(columns.symmetric_difference(&routed));
+    assert!(
+        differing.is_empty(),
+        "the router and tests/tests/cells/rules/routes.txt differ in {differing:?}"
+    );
+}
+
+#[test]
+fn every_route_is_described_and_nothing_else() {
+    let mut routed: BTreeSet<_> = all_routes()
+        .filter(|(.., is_described)| *is_described)
+        .map(|(method, path, _)| (method.to_string(), path.to_owned()))
         .collect();
     // Only voters have these routes. The cluster tests cover them.
     let voters = [
