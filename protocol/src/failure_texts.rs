@@ -12,6 +12,13 @@ pub fn suspended() -> Failure {
     Failure::new(FailureKind::Forbidden, SUSPENDED)
 }
 
+/// The failure of an operation that changes something, in a request with the header `tidemark-read-only`.
+pub fn read_only() -> Failure {
+    Failure::bad_request(
+        "this would change something, but the request is read-only: send it without the header tidemark-read-only",
+    )
+}
+
 /// Returns the error for a write to a database that is suspended but still readable.
 pub fn suspended_for_writes() -> Failure {
     Failure::new(

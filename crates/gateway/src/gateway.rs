@@ -287,6 +287,7 @@ impl Gateway {
         let admitted = async {
             check_cluster(&*self.health, &self.directory, &head.headers)?;
             caller.check_token()?;
+            caller.note_read_only(&head.headers)?;
             // A malformed header is refused where the request's options are read.
             if let Some(retry) = header::parsed::<Retry>(&head.headers, header::RETRY) {
                 retry.check(self.environment.clock.unix_ms(), Retry::ADMITTED_AGE_MAX)?;

@@ -15,8 +15,7 @@ use tidemark_protocol::render::{AnswerShape, RowShape, ValueForm};
 use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, Freshness, ReadContract, RequestId, Right, Rules, Statement,
-    headers,
+    Bookmark, DatabaseId, Failure, Freshness, ReadContract, RequestId, Rules, Statement, headers,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
@@ -136,20 +135,11 @@ impl Routable for SqlRequest<'_> {
         } else {
             Purpose::Gateway
         };
-        let gives_up_writing = options.is_read_only && execute.call.rights.has(Right::Write);
-        if gives_up_writing {
-            execute.call.rights = Right::Read.into();
-        }
-        let answer =
-            match await_outcome(execute.call.limit, caller.execute_for(purpose, execute)).await {
-                Ok(Executed::Answer(answer)) => answer,
-                Ok(Executed::Forward(why)) => return Ok(Attempt::Forward(why)),
-                Err(failure) if gives_up_writing && failure == Failure::lacks(Right::Write) => {
-                    let text = "the SQL would write, but the request is read-only";
-                    return Err(Failure::bad_request(text));
-                }
-                Err(failure) => return Err(failure),
-            };
+        let limit = execute.call.limit;
+        let answer = match await_outcome(limit, caller.execute_for(purpose, execute)).await? {
+            Executed::Answer(answer) => answer,
+            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
+        };
         if let Some(query) = &query {
             gateway.count_query(database, query, &answer);
         }

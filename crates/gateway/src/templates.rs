@@ -191,6 +191,8 @@ async fn create_missing(
     name: &str,
     options: &RequestOptions,
 ) -> Result<(), Failure> {
+    // The creation is a request of its own, which would lack the header.
+    caller.check_may_change()?;
     let mut put = Request::put(match caller.app_and_database() {
         Some((app, _)) => format!("{APPS}{app}/database"),
         None => format!("{OWN}databases/{name}"),

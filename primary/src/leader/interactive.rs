@@ -40,7 +40,7 @@ impl Leader<'_> {
                 runner.begin(mode, after.await?).await
             }
             Action::Run(run) => runner.run(step.call.rights, run).await,
-            Action::Commit => runner.commit().await,
+            Action::Commit => runner.commit(step.call.rights).await,
             Action::RollBack => runner.roll_back().await,
         };
         // The runner confirms the term when a transaction takes its snapshot or the write lock. That holds for its later steps too.

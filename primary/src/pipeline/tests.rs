@@ -576,7 +576,7 @@ async fn purge_of_the_log_passes_an_open_transaction() {
         panic!("the lock is free")
     };
     assert_eq!(handle.persist().await.unwrap(), written);
-    let committed = step.commit().await.unwrap();
+    let committed = step.commit(tidemark_protocol::Rights::ALL).await.unwrap();
     assert!(matches!(committed, StepOutcome::Done(..)), "{committed:?}");
     drop(handle);
     primary.stop().await;

@@ -188,6 +188,28 @@ impl Operation {
         };
         Rule { right, target, exposes, event }
     }
+
+    /// Whether the operation changes nothing. An operation that is not listed here is refused in a read-only request.
+    pub fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Self::Move(_, MoveAction::Status)
+                | Self::Verify(_)
+                | Self::CheckIntegrity(_)
+                | Self::Replicas(_)
+                | Self::SuggestIndexes(..)
+                | Self::Export(..)
+                | Self::ExportPast(..)
+                | Self::Pull(..)
+                | Self::BookmarkAt(..)
+                | Self::History(..)
+                | Self::Preview(..)
+                | Self::Compare(..)
+                | Self::Match(..)
+                | Self::FindErasure(_)
+                | Self::ListReplicas
+        )
+    }
 }
 
 impl Target<'_> {

@@ -136,6 +136,9 @@ pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request
             })
             .await;
         }
+        if !matches!(action, Action::Poll { .. }) {
+            caller.check_may_change()?;
+        }
         let (database, at) = match route_to_leader(&call, action.effect()).await? {
             ProbeOutcome::Forwarded(response) => return Ok(response),
             ProbeOutcome::Here(database, at) => (database, at),

@@ -81,6 +81,7 @@ fn destination<'g>(
     let Some((secret, route)) = parsed(gateway, caller, secret) else {
         return Ok(Destination::Nowhere);
     };
+    caller.check_may_change()?;
     let options = RequestOptions::read(&head.headers)?;
     let node = &*gateway.health;
     let transfers = &gateway.transfers;

@@ -6,6 +6,7 @@
 mod lists;
 mod names;
 mod operations;
+mod read_only;
 mod restrictions;
 mod sql;
 
@@ -87,6 +88,7 @@ impl Guard {
             entry: None,
             refused: OnceLock::new(),
             is_refusal_audited: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
         }
     }
 
@@ -141,6 +143,8 @@ pub struct Caller<'g> {
     refused: OnceLock<Failure>,
     /// The audit trail has recorded a refusal of this request.
     is_refusal_audited: AtomicBool,
+    /// The request must change nothing.
+    is_read_only: AtomicBool,
 }
 
 /// A caller's owned state, which can move to another task: see [`Guard::attach`].

@@ -26,7 +26,6 @@ pub struct RequestOptions {
     pub read: ReadContract,
     pub freshness: Freshness,
     pub on_miss: OnMiss,
-    pub is_read_only: bool,
     pub request: Option<RequestId>,
     pub retry: Option<Retry>,
     /// See [`tidemark_protocol::Call::ticket`].
@@ -81,7 +80,6 @@ impl RequestOptions {
                 read: session.unwrap_or_default(),
                 freshness: Freshness::default(),
                 on_miss: OnMiss::default(),
-                is_read_only: false,
                 request: None,
                 retry: None,
                 ticket: None,
@@ -115,7 +113,6 @@ impl RequestOptions {
             read,
             freshness,
             on_miss: parsed(from, headers::ON_MISS)?.unwrap_or_default(),
-            is_read_only: parsed(from, headers::READ_ONLY)?.unwrap_or(false),
             request,
             retry: parsed(from, headers::RETRY)?,
             ticket: header::parsed(from, header::TICKET),
@@ -176,6 +173,14 @@ impl RequestOptions {
         self.remaining()?;
         let done = self.deadline.timeout(work).await;
         done.unwrap_or_else(|_| Err(deadline_passed()))
+    }
+}
+
+/// Whether a request must change nothing.
+pub fn is_read_only(from: &HeaderMap) -> Result<bool, Failure> {
+    match from.contains_key(header::READ_ONLY) {
+        true => Ok(parsed(from, headers::READ_ONLY)? == Some(true)),
+        false => Ok(false),
     }
 }
 

@@ -70,7 +70,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     }
 
     /// Commits the transaction, or returns how an earlier try of the COMMIT ended.
-    pub(crate) async fn commit(&self) -> Result<StepOutcome, Failure> {
+    pub(crate) async fn commit(&self, rights: Rights) -> Result<StepOutcome, Failure> {
         let (name, number, deadline) = (self.name, self.number, self.deadline);
         match self.handle.read_transactions.take(name, number) {
             Lookup::Here(mut step) => return self.done_at(step.position()),
@@ -82,7 +82,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         let commit = move |writer: &mut Writer| {
             writer
                 .write_lock()
-                .commit((name, number), deadline, answer, spans)
+                .commit((name, number), rights, deadline, answer, spans)
         };
         let refused = self.handle.ask(commit);
         let lost = |_closed| unknown(Some(name), "the writer stopped");

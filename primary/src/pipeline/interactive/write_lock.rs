@@ -325,6 +325,7 @@ impl WriteLock<'_> {
     pub(crate) fn commit(
         &mut self,
         (name, number): (RequestId, u32),
+        rights: Rights,
         deadline: Deadline,
         answer: oneshot::Sender<Result<WriteResult, Failure>>,
         mut spans: Spans,
@@ -336,6 +337,11 @@ impl WriteLock<'_> {
         let Holder::Transaction(holder) = &self.writer.lock.holder else {
             return Some(StepOutcome::Ended(EndReason::Lost));
         };
+        // An earlier request of the transaction may have had more rights.
+        if !rights.has(Right::Write) {
+            let (failure, is_open) = (Failure::lacks(Right::Write), true);
+            return Some(StepOutcome::Refused { failure, is_open });
+        }
         let (term, after) = (holder.term, holder.after);
         let stamp = self.writer.stamp(Some(name), after);
         spans.enter(Stage::Execute);

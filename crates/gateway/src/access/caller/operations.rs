@@ -78,6 +78,9 @@ impl Caller<'_> {
             let mut call = deadline.call(rights.unwrap_or(Rights::NONE), request);
             call.retry = retry;
             self.check_rule(rule, call).await?;
+            if !operation.only_reads() {
+                self.check_may_change()?;
+            }
             let event = rule
                 .event
                 .map(|action| (action, self.object_of(rule.target)));

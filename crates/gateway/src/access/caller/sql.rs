@@ -13,7 +13,7 @@ use tidemark_protocol::{
     DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement,
 };
 
-use super::Caller;
+use super::{Caller, read_only};
 use crate::access::audit::Principal;
 use crate::access::transaction_owners::{Holder, Transaction};
 use crate::http::options::RequestOptions;
@@ -59,10 +59,14 @@ impl Caller<'_> {
         purpose: Purpose,
         mut request: Execute,
     ) -> impl Future<Output = Result<Executed, Failure>> + Send {
-        let (database, rights) = (request.database, request.call.rights);
-        let own = self.rights(database);
-        let is_read_only = rights == Right::Read.into() && own.has(Right::Read);
-        assert!(rights == own || is_read_only, "another caller's call");
+        let database = request.database;
+        assert_eq!(
+            request.call.rights,
+            self.rights(database),
+            "another caller's call"
+        );
+        let has_given_up = self.give_up_writing(&mut request.call);
+        let rights = request.call.rights;
         let allowed = match rights.has(Right::Read) {
             true => self.check_rate(database),
             false => self.check(database, Right::Read),
@@ -90,7 +94,8 @@ impl Caller<'_> {
             }
         });
         // Audit permission errors afterwards, since SQLite's authorizer only finds them while preparing the statements.
-        done.map_err(move |mut failure| {
+        done.map_err(move |failure| {
+            let mut failure = read_only::explain(failure, has_given_up);
             if is_suspended_write && failure.kind == FailureKind::Sql {
                 failure = Failure::lacks(Right::Write);
             }
@@ -118,12 +123,16 @@ impl Caller<'_> {
             }
         );
         let right = if writes { Right::Write } else { Right::Read };
-        let allowed = self.check(database, right);
+        let mut allowed = self.check(database, right);
+        if writes {
+            allowed = allowed.and_then(|()| self.check_may_change());
+        }
         if let (Action::Run(_), Some(max)) = (&step.action, self.guard.sql_time_max)
             && max < step.call.limit
         {
             step.call = Deadline::after(max).call(rights, None);
         }
+        let has_given_up = self.give_up_writing(&mut step.call);
         // The rate limit does not stop an open transaction, since other writers may be waiting for it to end.
         let allowed = allowed.and_then(|()| match step.action {
             Action::Begin { .. } => self.check_rate(database),
@@ -138,7 +147,7 @@ impl Caller<'_> {
         let done = done.map_ok(move |mut result| {
             if let StepResult::Refused { failure, .. } = &mut result {
                 self.count_failure(database, failure);
-                *failure = self.explain_denial(failure.clone());
+                *failure = self.explain_denial(read_only::explain(failure.clone(), has_given_up));
             }
             result
         });
