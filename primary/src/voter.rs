@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tidemark_consensus::{
-    Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile, RpcServer,
+    Consensus, ConsensusCollector, ConsensusConfig, Disk, HttpTransport, ManifestFile,
 };
 use tidemark_directory::Directory;
 use tidemark_host::data_directory::DATABASES;
@@ -205,17 +205,11 @@ impl Primary {
             Arc::clone(&catalogue),
             votes,
         );
-        let rpc = RpcServer::new(
-            consensus.clone(),
-            config.node,
-            config.cluster_secret.clone(),
-        );
         let history = Arc::new(PastStates {
             config: Arc::clone(&config),
             consensus: consensus.clone(),
             tracker: Arc::clone(&tracker),
             clock,
-            rpc,
             databases: Arc::clone(&databases),
             catalogue: Arc::clone(&catalogue),
             archive,

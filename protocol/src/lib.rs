@@ -27,6 +27,7 @@ pub mod erasure;
 pub mod error;
 pub mod exact_json;
 pub mod failure_texts;
+mod feature;
 pub mod headers;
 pub mod history_search;
 pub mod id;
@@ -61,6 +62,7 @@ pub use catalogue::CatalogueEntry;
 pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 pub use error::{Cause, Failure, FailureKind, with_causes};
+pub use feature::Feature;
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,
 };

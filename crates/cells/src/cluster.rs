@@ -11,7 +11,6 @@ use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_directory::{Directory, Listing};
 use tidemark_host::Deadline;
-use tidemark_net::ClusterSecret;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::placement::{CellId, CellVoter, Cells};
 use tidemark_protocol::{Failure, LocalId, Position, Region, Statement, Term};
@@ -50,7 +49,6 @@ pub struct ClusterConfig {
     pub lead_in: Option<Region>,
     /// How long this cell can undelete a database.
     pub history: Duration,
-    pub secret: ClusterSecret,
     /// Whether this cell was recovered with `--rehearsal`, as a test.
     pub is_rehearsal: bool,
 }

@@ -35,5 +35,6 @@ pub use failures::{REHEARSAL, not_rejoined};
 pub use names::Names;
 pub use operations::{CellSummary, OPERATIONS_PATH, Operation, Operations, OwnDatabases};
 pub use replaced::note_seen;
+pub use routes::{addressed_cell, term_if_leading};
 pub use steps::Drain;
 pub use voter::Voter;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
@@ -23,6 +24,7 @@ use tidemark_protocol::{ClusterId, DatabaseId, Failure, LocalId, Regions, Statem
 
 use crate::cluster::Cluster;
 use crate::failures::{REHEARSAL, not_rejoined, refused, unavailable};
+use crate::routes::read_request;
 use crate::steps::{Description, Drain, STEP_PATH, Step};
 use crate::waits::HOME_TIMEOUT;
 
@@ -335,8 +337,8 @@ impl std::fmt::Debug for Operations {
     }
 }
 
-async fn operation(State(this): State<Arc<Operations>>, request: Request) -> Response {
-    match this.cluster.read_request(request).await {
+async fn operation(State(this): State<Arc<Operations>>, body: Body) -> Response {
+    match read_request(body).await {
         Ok(operation) => reply(this.operate(operation).await),
         Err(response) => *response,
     }

@@ -5,26 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::to_bytes;
+use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, post};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidemark_directory::{NAMES_PATH, SETTINGS_PATH, not_leader, refusal, reply};
+use tidemark_directory::{Directory, NAMES_PATH, SETTINGS_PATH, not_leader, refusal, reply};
 use tidemark_host::Deadline;
-use tidemark_net::unauthorized;
+use tidemark_net::{BodyError, read_json};
 use tidemark_protocol::cluster::{CELL_MAP_PATH, ClusterMap, CommitScope};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{Failure, Node, Term, headers};
-use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::evidence::{COLLECTED_PATH, EVIDENCE_PATH};
 use crate::failures::{refused, unavailable};
 use crate::home_requests::HOME_PATH;
 use crate::join::JOIN_PATH;
+use crate::voter::Voter;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The timeout for reading a request's body.
@@ -45,21 +45,27 @@ struct Parameters {
 }
 
 impl Cluster {
-    /// Returns the routes for settings, names and the home. `node` is this voter.
-    pub fn routes(self: &Arc<Self>, node: Arc<dyn Node>) -> Router {
+    /// Returns the routes for settings and names, which replicas need too. `node` is this voter.
+    pub fn read_routes(self: &Arc<Self>, node: Arc<dyn Node>) -> Router {
         Router::new()
             .route(SETTINGS_PATH, get(settings))
             .route(NAMES_PATH, get(names))
             .route(&format!("{NAMES_PATH}/{{name}}"), get(name))
             .route(CELL_MAP_PATH, get(map))
+            .with_state((Arc::clone(self), node))
+    }
+
+    /// Returns the routes for the voters of other cells.
+    pub fn voter_routes(self: &Arc<Self>) -> Router {
+        Router::new()
             .route(HOME_PATH, post(home))
             .route(JOIN_PATH, post(join))
             .route(EVIDENCE_PATH, post(evidence))
             .route(COLLECTED_PATH, post(collected))
-            .with_state((Arc::clone(self), node))
+            .with_state(Arc::clone(self))
     }
 
-    /// Handles a JSON request, if it has the cluster secret and this node leads the cell that it is addressed to.
+    /// Handles a JSON request, if this node leads the cell that it is addressed to.
     pub(crate) async fn serve<Q, A, F>(
         &self,
         term_of: fn(&Self) -> Option<Term>,
@@ -72,7 +78,7 @@ impl Cluster {
         F: Future<Output = Result<A, Failure>>,
     {
         let cell = addressed_cell(request.headers());
-        match self.read_request(request).await {
+        match read_request(request.into_body()).await {
             Ok(question) => {
                 self.as_leader(term_of, cell, |term| work(term, question))
                     .await
@@ -81,34 +87,12 @@ impl Cluster {
         }
     }
 
-    /// Checks a request's cluster secret, and parses its JSON body.
-    pub(crate) async fn read_request<Q: DeserializeOwned>(
-        &self,
-        request: Request,
-    ) -> Result<Q, Box<Response>> {
-        let (head, body) = request.into_parts();
-        if self.config.secret.admit(&head.headers).is_none() {
-            return Err(unauthorized().into());
-        }
-        let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await else {
-            let text = "the request did not arrive whole";
-            return Err(refusal(unavailable(text)).into());
-        };
-        serde_json::from_slice(&body).map_err(|error| {
-            let text = format!("malformed request: {error}");
-            refusal(refused(text)).into()
-        })
-    }
-
     /// Like [`Self::serve`], for a read that a replica may ask for too.
     async fn serve_read<A: Serialize>(
         &self,
         headers: &HeaderMap,
         read: impl Future<Output = Result<A, Failure>>,
     ) -> Response {
-        if self.config.secret.admit_replica(headers).is_none() {
-            return unauthorized();
-        }
         self.as_leader(Self::serving, addressed_cell(headers), |_| read)
             .await
     }
@@ -121,14 +105,10 @@ impl Cluster {
     ) -> Response {
         let serving = || term_of(self);
         let elsewhere = || not_leader(self.voter.other_leader());
-        let Some(term) = serving() else {
-            return elsewhere();
+        let term = match term_if_leading(&*self.voter, &self.directory, cell, serving()) {
+            Ok(term) => term,
+            Err(refusal) => return *refusal,
         };
-        if let Some(cell) = cell.filter(|cell| *cell != self.own()) {
-            let cells = self.directory.cells();
-            let voter = cells.and_then(|cells| cells.all.get(&cell)?.voters.first().cloned());
-            return not_leader(voter.map(|voter| (voter.node, voter.url)));
-        }
         if !self
             .voter
             .confirm(term, Deadline::after(CONFIRM_TIMEOUT))
@@ -143,19 +123,39 @@ impl Cluster {
     }
 }
 
-fn addressed_cell(headers: &HeaderMap) -> Option<CellId> {
+/// Returns `term`, in which this voter leads. Refuses a request if there is none, or if it is addressed to another cell.
+pub fn term_if_leading(
+    voter: &dyn Voter,
+    directory: &Directory,
+    addressed: Option<CellId>,
+    term: Option<Term>,
+) -> Result<Term, Box<Response>> {
+    // The address now belongs to a voter of another cell.
+    if let Some(cell) = addressed.filter(|cell| *cell != directory.own()) {
+        let cells = directory.cells();
+        let voter = cells.and_then(|cells| cells.all.get(&cell)?.voters.first().cloned());
+        return Err(not_leader(voter.map(|voter| (voter.node, voter.url))).into());
+    }
+    term.ok_or_else(|| not_leader(voter.other_leader()).into())
+}
+
+pub(crate) async fn read_request<Q: DeserializeOwned>(body: Body) -> Result<Q, Box<Response>> {
+    let request = read_json(body, REQUEST_BYTES_MAX, BODY_TIMEOUT).await;
+    request.map_err(|error| match error {
+        BodyError::Malformed(_) => refusal(refused(format!("malformed request: {error}"))).into(),
+        BodyError::Late(_) | BodyError::Broken(_) => {
+            refusal(unavailable("the request did not arrive whole")).into()
+        }
+    })
+}
+
+/// Returns the cell for which another node's request is meant.
+pub fn addressed_cell(headers: &HeaderMap) -> Option<CellId> {
     headers.get(headers::CELL)?.to_str().ok()?.parse().ok()
 }
 
 /// Serves the cluster settings. Any cell does, because a new replica uses them to find its upstream's cell.
-async fn settings(
-    State((cluster, _)): Shared,
-    Query(asked): Query<Parameters>,
-    headers: HeaderMap,
-) -> Response {
-    if cluster.config.secret.admit_replica(&headers).is_none() {
-        return unauthorized();
-    }
+async fn settings(State((cluster, _)): Shared, Query(asked): Query<Parameters>) -> Response {
     if !cluster.wait_for_settings(&asked.after).await {
         return not_leader(cluster.voter.other_leader());
     }
@@ -202,27 +202,27 @@ async fn map(State((cluster, node)): Shared, headers: HeaderMap) -> Response {
     cluster.serve_read(&headers, map).await
 }
 
-async fn home(State((cluster, _)): Shared, request: Request) -> Response {
+async fn home(State(cluster): State<Arc<Cluster>>, request: Request) -> Response {
     let answer = |term, message| cluster.answer(term, message);
     cluster.serve(Cluster::leader_term, request, answer).await
 }
 
-async fn evidence(State((cluster, _)): Shared, request: Request) -> Response {
-    match cluster.read_request(request).await {
+async fn evidence(State(cluster): State<Arc<Cluster>>, body: Body) -> Response {
+    match read_request(body).await {
         Ok(_) if cluster.position().is_err() => not_leader(None),
         Ok(inquiry) => reply(cluster.evidence(inquiry).await),
         Err(response) => *response,
     }
 }
 
-async fn collected(State((cluster, _)): Shared, request: Request) -> Response {
-    match cluster.read_request(request).await {
+async fn collected(State(cluster): State<Arc<Cluster>>, body: Body) -> Response {
+    match read_request(body).await {
         Ok(inquiry) => reply(cluster.evidence_against(&inquiry)),
         Err(response) => *response,
     }
 }
 
-async fn join(State((cluster, _)): Shared, request: Request) -> Response {
+async fn join(State(cluster): State<Arc<Cluster>>, request: Request) -> Response {
     let admit = |term, join| Arc::clone(&cluster).admit(term, join);
     cluster.serve(Cluster::serving, request, admit).await
 }

@@ -226,7 +226,7 @@ impl Directory {
             let request = self
                 .client
                 .request(method.clone(), &url, path, body.clone());
-            let sent = deadline.timeout(request.header(headers::CELL, cell.0).with_crc().send());
+            let sent = deadline.timeout(request.header(headers::CELL, cell.0).send());
             let sent = tokio::select! {
                 biased;
                 sent = sent => sent,

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tidemark_catalogue::moves::MoveRow;
 use tidemark_directory::{Directory, not_leader, refusal};
 use tidemark_host::Deadline;
-use tidemark_net::{ClusterSecret, unauthorized};
+use tidemark_net::read_body;
 use tidemark_protocol::{CellId, Failure};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -73,21 +73,17 @@ impl Output {
 
 impl Moves {
     /// Returns the route for other cells' requests about moves.
-    pub fn routes(self: &Arc<Self>, secret: ClusterSecret) -> Router {
+    pub fn routes(self: &Arc<Self>) -> Router {
         let moves = Arc::clone(self);
-        let serve = move |request: Request| async move {
-            if secret.admit(request.headers()).is_none() {
-                return unauthorized();
-            }
-            moves.serve(request).await.unwrap_or_else(refusal)
-        };
+        let serve =
+            move |request| async move { moves.serve(request).await.unwrap_or_else(refusal) };
         Router::new().route(PATH, post(serve))
     }
 
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
-        let body = axum::body::to_bytes(request.into_body(), REQUEST_BYTES_MAX);
-        let body = send_deadline(REQUEST_BYTES_MAX).timeout(body).await;
-        let question = MoveRequest::decode(&body.map_err(malformed)?.map_err(malformed)?)?;
+        let within = send_deadline(REQUEST_BYTES_MAX).limit;
+        let body = read_body(request.into_body(), REQUEST_BYTES_MAX, within).await;
+        let question = MoveRequest::decode(&body.map_err(malformed)?)?;
         Ok(match self.answer(question).await {
             Some(body) => axum::body::Body::from_stream(body).into_response(),
             None => not_leader(self.voter.other_leader()),

@@ -15,8 +15,6 @@ mod remote;
 mod stays;
 
 use async_trait::async_trait;
-use axum::http::HeaderMap;
-use axum::response::Response;
 use futures_util::future::BoxFuture;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
@@ -32,8 +30,8 @@ use tidemark_protocol::{
 };
 
 pub use self::lineage::{Lineage, Next};
-pub use self::remote::routes;
 use self::remote::{PAST_PATH, PastRequest, RemotePastState};
+pub use self::remote::{cell_routes, member_routes};
 pub use self::stays::{Arrival, End, Stay};
 use self::stays::{Predecessor, Records};
 
@@ -62,9 +60,6 @@ pub trait CellHistory: Send + Sync + 'static {
 
     /// Returns the other members of the voter's cell.
     fn members(&self) -> Vec<Peer>;
-
-    /// Returns an error response if a member's request lacks the cluster secret or is meant for another voter.
-    fn refuse(&self, headers: &HeaderMap) -> Option<Response>;
 
     /// Returns the position of the voter's copy of a database, if it has an intact one.
     fn applied(&self, database: LocalId) -> Option<Position>;

@@ -1,11 +1,10 @@
-//! HTTP between the nodes of a cell: the client that sends the cluster secret, and the answer to a request without it.
+//! The client for requests to other nodes. Each carries the cluster secret and a CRC.
 
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{Method, Request, Response as HttpResponse, StatusCode, request};
-use axum::response::{IntoResponse, Response};
+use axum::http::{Method, Request, Response as HttpResponse, request};
 use bytes::Bytes;
 use http_body_util::Full;
 use serde::de::DeserializeOwned;
@@ -63,7 +62,7 @@ impl PeerClient {
             client: self.client.clone(),
             head,
             body,
-            has_crc: false,
+            has_crc: true,
         }
     }
 
@@ -76,7 +75,7 @@ impl PeerClient {
     }
 }
 
-/// A request to another node. It carries the cluster secret.
+/// A request to another node. The response's CRC is checked too, unless the response is streamed.
 #[derive(Debug)]
 #[must_use]
 pub struct PeerRequest {
@@ -97,9 +96,9 @@ impl PeerRequest {
         self.header(VOTER, node).header(INCARNATION, incarnation)
     }
 
-    /// Adds a CRC to the request. The response's CRC is then checked too, unless the response is streamed.
-    pub fn with_crc(mut self) -> Self {
-        self.has_crc = true;
+    /// Leaves the CRC out, for a message that has its own.
+    pub fn without_crc(mut self) -> Self {
+        self.has_crc = false;
         self
     }
 
@@ -168,10 +167,4 @@ pub enum PeerHttpError {
     Refused(Box<HttpResponse<Bytes>>),
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
-}
-
-/// The answer to a request without the cluster secret.
-pub fn unauthorized() -> Response {
-    let text = "the cluster secret is missing or wrong";
-    (StatusCode::UNAUTHORIZED, text).into_response()
 }

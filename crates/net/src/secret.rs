@@ -42,7 +42,7 @@ enum OpenTo {
 }
 
 /// A peer node that has authenticated with a valid secret.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct AuthorizedPeer {
     secrets: watch::Receiver<Secrets>,
     shown: HeaderMap,

@@ -9,7 +9,7 @@
 //!    ([`SourceMessage::Transaction`]). If the copy is too old, unknown or of another history, the source asks for its page hashes
 //!    ([`SourceMessage::NeedHashes`]).
 //! 3. After the hashes the source sends an image: `ImageBegin`, the pages that differ, and `ImageEnd`. Then transactions follow
-//!    again. Most pages come before `ImageBegin` if both sides allow that ([`RESUMES`]).
+//!    again. Most pages come before `ImageBegin` if both sides allow that (`Feature::ResumableImages`).
 //! 4. Heartbeats and their echoes show each side that the other is alive.
 //! 5. The replica sends freshness probes ([`ReplicaMessage::Ask`]). The source confirms that it leads, sends what was committed by
 //!    then, and answers last ([`SourceMessage::Current`]).
@@ -42,8 +42,7 @@ use self::pages::ENTRY_BYTES;
 pub use self::children::CHILDREN_MAX;
 pub use self::error::StreamError;
 pub use self::handshake::{
-    CELLS, CHILD, CHILDREN, CLOSE_LACKS, CLOSE_UNRECORDED, HeldState, Introduction, LEASE, Lineage,
-    PACKED, PROBES, Parent, RESUMES, VOTER_LISTS, has_feature,
+    CLOSE_LACKS, CLOSE_UNRECORDED, HeldState, Introduction, Lineage, Parent,
 };
 pub use self::pages::{Pages, PagesBuilder};
 

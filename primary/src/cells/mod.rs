@@ -31,7 +31,6 @@ pub(crate) fn cluster(
         region: config.region.clone(),
         lead_in: config.lead_in.clone(),
         history: config.history,
-        secret: config.cluster_secret.clone(),
         is_rehearsal: config.is_rehearsal,
     };
     let clock = Arc::clone(&catalogue.databases.context.environment.clock);

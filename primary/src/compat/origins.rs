@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::to_bytes;
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
-use tidemark_net::PeerHttpError;
+use tidemark_net::{PeerHttpError, read_body};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::{Failure, NodeId};
 use tokio::time::timeout;
@@ -69,13 +69,9 @@ pub(crate) fn origin_routes(history: Arc<PastStates>) -> Router {
     routes.with_state(history)
 }
 
-async fn serve_pin(State(history): State<Arc<PastStates>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    if let Some(refusal) = history.rpc.refuse(&head.headers) {
-        return refusal;
-    }
+async fn serve_pin(State(history): State<Arc<PastStates>>, body: Body) -> Response {
     let kept = timeout(RESPONSE_TIMEOUT, async {
-        let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
+        let body = read_body(body, BODY_BYTES_MAX, RESPONSE_TIMEOUT).await.ok();
         let origin = body.and_then(|body| Origin::parse(std::str::from_utf8(&body).ok()?));
         let malformed = || Failure::bad_request("the body names no state");
         history.keep_for_leader(origin.ok_or_else(malformed)?).await

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use axum::http::HeaderMap;
 use prometheus_client::registry::Registry;
 use tidemark_catalogue::erasures;
 use tidemark_catalogue::moves::{self, RowState};
@@ -123,15 +122,14 @@ fn peers(history: &PastStates) -> Option<Vec<Peer>> {
     Some(members.iter().map(peer).collect())
 }
 
-/// Returns the routes by which other members and other cells read this voter's history.
+/// Returns the routes by which the other members read this voter's history.
 pub(crate) fn history_routes(history: &Arc<PastStates>) -> Router {
-    let voter = Arc::clone(history);
-    let refuse = move |headers: &HeaderMap| voter.rpc.refuse(headers);
-    let routes = tidemark_history::routes(history.archive.clone(), Box::new(refuse));
     let threads = Arc::clone(&history.databases.context.environment.threads);
-    let (own, secret) = (Arc::clone(history), history.config.cluster_secret.clone());
-    routes
-        .merge(tidemark_moves::past::routes(own, secret, threads))
+    tidemark_history::routes(history.archive.clone())
+        .merge(tidemark_moves::past::member_routes(
+            history.clone(),
+            threads,
+        ))
         .merge(copy_routes(Arc::clone(history)))
 }
 

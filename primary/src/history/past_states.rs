@@ -14,7 +14,7 @@ use tidemark_archive::{ArchiveError, History, State};
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_catalogue::epoch_ends::RestoreOutcome;
-use tidemark_consensus::{Consensus, RpcServer};
+use tidemark_consensus::Consensus;
 use tidemark_history::{Archive, Gap, HistoryError, PastPages, PastState};
 use tidemark_host::budget::{Holder, Work, WorkingMemory};
 use tidemark_host::{Deadline, SteadyClock};
@@ -145,7 +145,6 @@ pub(crate) struct PastStates {
     pub(crate) consensus: Consensus,
     pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) clock: Arc<SteadyClock>,
-    pub(crate) rpc: Arc<RpcServer>,
     pub(crate) databases: Arc<Databases>,
     pub(crate) catalogue: Arc<CatalogueView>,
     /// This is `None` if the voter keeps no history.

@@ -85,7 +85,7 @@ async fn ask(voter: &PastStates, member: MemberStatus) -> Option<CellIntroductio
     let (config, environment) = (&voter.config, &voter.databases.context.environment);
     let url = config.via.get(&member.node).unwrap_or(&member.address);
     let client = PeerClient::new(&config.cluster_secret, &environment.connector, 0);
-    let request = client.get(url, CELL_PATH).with_crc();
+    let request = client.get(url, CELL_PATH);
     let answer: CellIntroduction = request.call(ANSWER_TIMEOUT, ANSWER_BYTES_MAX).await.ok()?;
     ((answer.node, answer.incarnation) == (member.node, member.incarnation)).then_some(answer)
 }

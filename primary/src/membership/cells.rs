@@ -6,7 +6,7 @@ use tidemark_cells::{Cluster, OwnCell, REHEARSAL};
 use tidemark_directory::Listing;
 use tidemark_protocol::cell::{CellMember, CellRefusal, CellRefusalCode, JoinRequest};
 use tidemark_protocol::placement::{CellId, CellVoter};
-use tidemark_protocol::{BookmarkKey, Failure, FailureKind, LocalId, Statement, Term};
+use tidemark_protocol::{BookmarkKey, Failure, FailureKind, Feature, LocalId, Statement, Term};
 
 use super::Membership;
 use crate::catalogue::read_deletions;
@@ -56,7 +56,7 @@ impl Membership {
         let (Some(cells), node) = (self.catalogue.directory.cells(), join.node) else {
             return Ok(());
         };
-        if !join.knows_cells {
+        if !join.supports(Feature::Cells) {
             let text = format!(
                 "the cluster has several cells, which node {node} does not know: upgrade it"
             );
@@ -76,7 +76,7 @@ impl Membership {
         for CellMember { node, url, .. } in self.cell_members() {
             let voter = format!("voter {node} ({url})");
             match answers.iter().find(|answer| answer.node == node) {
-                Some(answer) if !answer.knows_cells => older.push(voter),
+                Some(answer) if !answer.supports(Feature::Cells) => older.push(voter),
                 None if node != self.config.node => silent.push(voter),
                 Some(_) | None => {}
             }

@@ -1,6 +1,4 @@
 //! The client with which this node asks other members: JSON over HTTP, with the cluster secret.
-//!
-//! Requests and answers carry a CRC, because a damaged URL or incarnation would stay in the membership.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -99,11 +97,7 @@ impl Peers {
             request = request.header(PADDING_HEADER, "X".repeat(PADDING_BYTES));
         }
         self.runtime.spawn(async move {
-            match request
-                .with_crc()
-                .call(LATE_PROBE_TIMEOUT, ANSWER_BYTES_MAX)
-                .await
-            {
+            match request.call(LATE_PROBE_TIMEOUT, ANSWER_BYTES_MAX).await {
                 Err(PeerHttpError::Refused(_)) => Ok(None),
                 answer => answer.map(Some),
             }
@@ -142,7 +136,7 @@ async fn call<A: DeserializeOwned>(
         url: url.to_owned(),
         reason,
     };
-    let answer = match request.with_crc().call(within, ANSWER_BYTES_MAX).await {
+    let answer = match request.call(within, ANSWER_BYTES_MAX).await {
         Err(PeerHttpError::Refused(answer)) => answer,
         other => return other.map_err(|error| silent(error.to_string())),
     };

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tidemark_consensus::MemberStatus;
 use tidemark_protocol::cell::{CellIntroduction, CellLocation, RoundTrip};
 use tidemark_protocol::env::Clock as _;
-use tidemark_protocol::{NodeId, Region};
+use tidemark_protocol::{Feature, NodeId, Region};
 use tokio::time::{Instant, timeout_at};
 
 use super::Membership;
@@ -84,7 +84,7 @@ impl Membership {
         let honours = &self.tracker.honours_leases;
         honours
             .lock()
-            .insert(answer.incarnation, answer.honours_leases);
+            .insert(answer.incarnation, answer.supports(Feature::ReadLeases));
         let location = answer.location.as_ref();
         let region = match location {
             Some(location) => Some(location.region.clone()),
@@ -97,7 +97,7 @@ impl Membership {
         report.region = region.or(report.region.take());
         report.lead_in = location.and_then(|location| location.lead_in.clone());
         report.backup = answer.backup;
-        report.is_older = answer.clock.is_none();
+        report.is_older = !answer.supports(Feature::CorrectedResults);
         report.its_round_trips = location.map_or_else(Vec::new, |said| said.round_trips.clone());
         if report.round_trips.len() == SAMPLES {
             report.round_trips.pop_front();

@@ -1,23 +1,22 @@
-//! The routes of the membership. All need the cluster secret.
+//! The routes of the membership.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::to_bytes;
 use axum::extract::{Request, State};
+use axum::http::StatusCode;
 use axum::http::header::{HeaderName, HeaderValue};
-use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tidemark_net::read_json;
 use tidemark_protocol::cell::{
     CELL_PATH, CellRefusal, CellRefusalCode, JOIN_PATH, REMOVE_PATH, TRANSFER_PATH,
 };
 use tidemark_protocol::headers::LEADER;
-use tokio::time::timeout;
 
 use super::Membership;
 
@@ -44,11 +43,8 @@ impl Membership {
     }
 }
 
-async fn introduce(State(this): State<Arc<Membership>>, headers: HeaderMap) -> Response {
-    match check_secret(&this, &headers) {
-        Ok(()) => Json(this.introduction().await).into_response(),
-        Err(refusal) => refusal_response(&this, &refusal),
-    }
+async fn introduce(State(this): State<Arc<Membership>>) -> Response {
+    Json(this.introduction().await).into_response()
 }
 
 async fn join(State(this): State<Arc<Membership>>, request: Request) -> Response {
@@ -69,14 +65,9 @@ async fn answer<Q: DeserializeOwned, A: Serialize, F: Future<Output = Result<A, 
     work: impl FnOnce(Q) -> F,
 ) -> Response {
     let done = async {
-        let (head, body) = request.into_parts();
-        check_secret(this, &head.headers)?;
-        let bad = |why: String| CellRefusal::new(CellRefusalCode::BadRequest, why);
-        let body = timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await;
-        let body = body
-            .map_err(|_| bad(format!("the request did not come within {BODY_TIMEOUT:?}")))?
-            .map_err(|error| bad(error.to_string()))?;
-        let question = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
+        let question = read_json(request.into_body(), REQUEST_BYTES_MAX, BODY_TIMEOUT).await;
+        let question = question
+            .map_err(|error| CellRefusal::new(CellRefusalCode::BadRequest, error.to_string()))?;
         let answer = work(question).await?;
         let checked = this.tracker.check.ok_unless_replaced(Ok(answer)).await;
         checked.map_err(|unknown| CellRefusal::new(CellRefusalCode::TimedOut, unknown.message))
@@ -85,16 +76,6 @@ async fn answer<Q: DeserializeOwned, A: Serialize, F: Future<Output = Result<A, 
         Ok(answer) => Json(answer).into_response(),
         Err(refusal) => refusal_response(this, &refusal),
     }
-}
-
-fn check_secret(this: &Membership, headers: &HeaderMap) -> Result<(), CellRefusal> {
-    if this.config.cluster_secret.admit(headers).is_some() {
-        return Ok(());
-    }
-    Err(CellRefusal::new(
-        CellRefusalCode::Unauthenticated,
-        "the cluster secret is missing or wrong",
-    ))
 }
 
 fn refusal_response(this: &Membership, refusal: &CellRefusal) -> Response {

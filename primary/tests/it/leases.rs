@@ -7,8 +7,8 @@ use tidemark_host::TempDir;
 use tidemark_protocol::headers::STREAM;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
 use tidemark_protocol::{LocalId, NodeId, Operation, Position, Reads};
+use tidemark_replication::stream::STREAM_PATH;
 use tidemark_replication::stream::lease::{HONOURED_FOR, HolderMessage, LeaseMessage, Update};
-use tidemark_replication::stream::{LEASE, STREAM_PATH};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
@@ -69,7 +69,7 @@ async fn holder_hears_of_writes_edits_and_deletions_and_its_lease_outlasts_a_res
     let mut upgrade = format!("ws://{address}{STREAM_PATH}")
         .into_client_request()
         .unwrap();
-    for (name, value) in [("authorization", "Bearer secret"), (STREAM, LEASE)] {
+    for (name, value) in [("authorization", "Bearer secret"), (STREAM, "lease")] {
         upgrade.headers_mut().insert(name, value.parse().unwrap());
     }
     let socket = TcpStream::connect(address).await.unwrap();

@@ -12,10 +12,8 @@ use tidemark_net::Unpacker;
 use tidemark_primary::Primary;
 use tidemark_protocol::headers::STREAM;
 use tidemark_protocol::node::{DatabaseInfo, EditDatabase};
-use tidemark_protocol::{DatabaseId, LocalId, NodeId, Operation, PageNo, Term, Value};
-use tidemark_replication::stream::{
-    PACKED, RESUMES, ReplicaMessage, STREAM_PATH, SourceMessage, has_feature,
-};
+use tidemark_protocol::{DatabaseId, Feature, LocalId, NodeId, Operation, PageNo, Term, Value};
+use tidemark_replication::stream::{ReplicaMessage, STREAM_PATH, SourceMessage};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_tungstenite::WebSocketStream;
@@ -270,7 +268,7 @@ async fn small_image_and_transactions_pass_a_large_image() {
         .await;
     }
     let (address, server) = serve(&primary).await;
-    let mut follower = Follower::connect(address, 9, RESUMES).await;
+    let mut follower = Follower::connect(address, 9, "resumes").await;
     for database in [large, small] {
         follower.follow_from_nothing(database).await;
         follower.send_no_hashes(database).await;
@@ -301,8 +299,8 @@ async fn replica_that_comes_back_before_a_large_transaction_gets_an_image_if_tha
     let primary = start(directory.path()).await;
     let (address, server) = serve(&primary).await;
     for (node, words, mib, is_image) in [
-        (7, RESUMES, 5, true),
-        (8, RESUMES, 1, false),
+        (7, "resumes", 5, true),
+        (8, "resumes", 1, false),
         (9, "", 5, false),
     ] {
         let database = create(&primary, &format!("shop{node}")).await;
@@ -347,7 +345,7 @@ async fn packed_stream_says_the_same_in_fewer_bytes() {
     let mut told = Vec::new();
     for (node, words) in [(9, "voters"), (10, "voters, zstd")] {
         let follower = Follower::connect(address, node, words).await;
-        assert_eq!(has_feature(words, PACKED), node == 10);
+        assert_eq!(Feature::Compression.is_in(words), node == 10);
         told.push((follower, Vec::new(), 0));
     }
     for (follower, messages, _) in &mut told {

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tidemark_net::{AuthorizedPeer, unauthorized};
-use tidemark_protocol::LocalId;
+use axum::{Extension, Router};
+use tidemark_net::{AuthorizedPeer, Sender, admit_only};
 use tidemark_protocol::headers::{CELL, HOLDS, STREAM};
+use tidemark_protocol::{Feature, LocalId};
 use tidemark_replication::stream::{
-    CHILD, CHILDREN_MAX, HeldState, Introduction, Lineage, Parent, STREAM_PATH, has_feature,
+    CHILDREN_MAX, HeldState, Introduction, Lineage, Parent, STREAM_PATH,
 };
 use tidemark_replication::{Feed, Shipper, ShipperConfig};
 use tokio::time::timeout;
@@ -35,20 +35,18 @@ type Refusal = (StatusCode, String);
 impl Replica {
     /// Returns the route for children. It exposes all data to any caller with a secret, or to all callers if this node has none.
     pub fn routes(&self) -> Router {
-        Router::new()
-            .route(STREAM_PATH, get(stream))
-            .with_state(Arc::clone(&self.state))
+        let routes = Router::new().route(STREAM_PATH, get(stream));
+        let routes = routes.with_state(Arc::clone(&self.state));
+        admit_only(Sender::AnyNode, &self.state.config.cluster_secret, routes)
     }
 }
 
 async fn stream(
     State(state): State<Arc<ReplicaState>>,
+    Extension(admitted): Extension<AuthorizedPeer>,
     headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
-    let Some(admitted) = state.config.cluster_secret.admit_replica(&headers) else {
-        return unauthorized();
-    };
     match upgrade {
         Ok(upgrade) => accept(&state, admitted, &headers, upgrade)
             .await
@@ -65,7 +63,7 @@ async fn accept(
 ) -> Result<Response, Refusal> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let conflict = |text: &str| (StatusCode::CONFLICT, text.to_owned());
-    let is_child = has_feature(text(STREAM).unwrap_or_default(), CHILD);
+    let is_child = Feature::Parents.is_in(text(STREAM).unwrap_or_default());
     let cell = text(CELL)
         .and_then(|cell| cell.parse().ok())
         .filter(|_| is_child);

@@ -7,10 +7,9 @@ use futures_util::SinkExt;
 use tidemark_host::Connector;
 use tidemark_protocol::headers::{self, ADVERTISED};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{NodeId, Region, Term};
+use tidemark_protocol::{Feature, NodeId, Region, Term};
 use tidemark_replication::stream::{
-    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, LEASE, PACKED,
-    PAYLOAD_BYTES_MAX, PROBES, RESUMES, ReplicaMessage, SourceMessage, VOTER_LISTS, has_feature,
+    ENVELOPE_BYTES, HeldState, Introduction, PAYLOAD_BYTES_MAX, ReplicaMessage, SourceMessage,
 };
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
@@ -75,10 +74,14 @@ pub(super) async fn open_stream(
         let url = url.map_err(tungstenite::Error::from)?;
         request.headers_mut().insert(ADVERTISED, url);
     }
-    let mut words = vec![VOTER_LISTS, RESUMES, CELLS];
-    words.extend(state.config.compress.then_some(PACKED));
-    words.extend((!state.config.parents.is_empty()).then_some(CHILD));
-    let words = HeaderValue::try_from(words.join(", ")).expect("words are ASCII");
+    let mut words = vec![
+        Feature::VoterLists,
+        Feature::ResumableImages,
+        Feature::Cells,
+    ];
+    words.extend(state.config.compress.then_some(Feature::Compression));
+    words.extend((!state.config.parents.is_empty()).then_some(Feature::Parents));
+    let words = HeaderValue::try_from(Feature::list(&words)).expect("words are ASCII");
     request.headers_mut().insert(headers::STREAM, words);
     if let Some(cell) = known_cell(state, stream) {
         request.headers_mut().insert(headers::CELL, cell.0.into());
@@ -96,8 +99,13 @@ pub(super) async fn open_stream(
 
     let features = answer.headers().get(headers::STREAM);
     let features = features.and_then(|features| features.to_str().ok());
-    let [has_probes, resumes, takes_children, grants_leases] = [PROBES, RESUMES, CHILDREN, LEASE]
-        .map(|word| has_feature(features.unwrap_or_default(), word));
+    let [has_probes, resumes, takes_children, grants_leases] = [
+        Feature::Probes,
+        Feature::ResumableImages,
+        Feature::Children,
+        Feature::ReadLeases,
+    ]
+    .map(|word| word.is_in(features.unwrap_or_default()));
 
     let introduction = answer.headers().get(headers::SOURCE);
     let introduction = introduction.and_then(|text| Introduction::parse(text.as_bytes()));

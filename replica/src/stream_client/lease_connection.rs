@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::SinkExt;
+use tidemark_protocol::Feature;
 use tidemark_protocol::headers;
+use tidemark_replication::stream::Introduction;
 use tidemark_replication::stream::lease::{
     HolderMessage, LeaseMessage, READ_BUFFER_BYTES, SILENCE_MAX, Update,
 };
-use tidemark_replication::stream::{CELLS, Introduction, LEASE};
 use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -99,7 +100,8 @@ impl StreamClient {
         let io = self.environment.connector.connect(&upstream.address).await;
         let io = io.map_err(ConnectionError::Connect)?;
         let mut request = upstream.stream_url.as_str().into_client_request()?;
-        let words = HeaderValue::try_from([CELLS, LEASE].join(", ")).expect("words are ASCII");
+        let words = HeaderValue::try_from(Feature::list(&[Feature::Cells, Feature::ReadLeases]))
+            .expect("words are ASCII");
         request.headers_mut().insert(headers::STREAM, words);
         request
             .headers_mut()

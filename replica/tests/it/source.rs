@@ -18,12 +18,12 @@ use tidemark_net::Packer;
 use tidemark_protocol::headers::{HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
-    Bookmark, BookmarkKey, LocalId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement, Term,
-    Transaction, Value,
+    Bookmark, BookmarkKey, Feature, LocalId, NodeId, PAGE_SIZE, PageNo, Position, Seq, Statement,
+    Term, Transaction, Value,
 };
 use tidemark_replication::stream::{
-    HeldState, Introduction, Lineage, PACKED, PAGES_PER_MESSAGE_MAX, PROBES, PagesBuilder, Parent,
-    ReplicaMessage, SourceMessage, has_feature,
+    HeldState, Introduction, Lineage, PAGES_PER_MESSAGE_MAX, PagesBuilder, Parent, ReplicaMessage,
+    SourceMessage,
 };
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -658,7 +658,7 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
     #[allow(clippy::result_large_err)]
     let check = |request: &Request, mut response: Response| {
         if asks {
-            let understood = HeaderValue::from_static(PROBES);
+            let understood = HeaderValue::from_static("asks");
             response.headers_mut().insert(STREAM, understood);
         }
         let holds = request.headers().get(HOLDS);
@@ -669,7 +669,9 @@ async fn connection(stream: tokio::net::TcpStream, state: Arc<Mutex<State>>) {
         }
         assert_eq!(request.uri().path(), "/tidemark/v1/stream");
         let words = request.headers()[STREAM].to_str().unwrap();
-        packer = has_feature(words, PACKED).then(|| Packer::new().unwrap());
+        packer = Feature::Compression
+            .is_in(words)
+            .then(|| Packer::new().unwrap());
         let authorization = request.headers()["authorization"].to_str().unwrap();
         assert_eq!(authorization, format!("Bearer {SECRET}"));
         Ok(response)

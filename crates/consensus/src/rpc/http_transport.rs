@@ -123,7 +123,7 @@ impl Transport for HttpTransport {
         let request = self
             .client
             .post(&self.base_url(node, member), RAFT_PATH, request);
-        let request = request.for_member(node, member.incarnation);
+        let request = request.for_member(node, member.incarnation).without_crc();
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();
         Box::pin(async move {

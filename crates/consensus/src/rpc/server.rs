@@ -3,19 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
+use axum::extract::State;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use tidemark_host::eager::eager;
-use tidemark_net::{ClusterSecret, unauthorized};
-use tidemark_protocol::headers::{INCARNATION, VOTER};
+use tidemark_net::{AuthorizedPeer, BodyError, ClusterSecret, Sender, admit_only, read_body};
 use tidemark_protocol::{NodeId, with_causes};
-use tokio::time::timeout;
 
 use super::append_socket::{self, APPEND_PATH, DELTAS_HEADER};
 use super::http_transport::RAFT_PATH;
@@ -49,45 +47,21 @@ impl RpcServer {
 
     /// Returns the routes to which the other voters send.
     pub fn routes(self: &Arc<Self>) -> Router {
-        Router::new()
+        let routes = Router::new()
             .route(RAFT_PATH, post(raft))
             .route(APPEND_PATH, get(appends))
-            .with_state(Arc::clone(self))
-    }
-
-    /// Refuses a request between voters unless it has the cluster secret and names this voter.
-    pub fn refuse(&self, headers: &HeaderMap) -> Option<Response> {
-        match self.secret.admit(headers) {
-            Some(_) => self.refuse_misdirected(headers),
-            None => Some(unauthorized()),
-        }
-    }
-
-    /// Rejects a request that is addressed to another node id or incarnation (the id of a data directory). After an address is reused
-    /// or a disk is lost, this node lacks the votes and log of the intended voter, and must not respond in its place.
-    fn refuse_misdirected(&self, headers: &HeaderMap) -> Option<Response> {
-        let (node, incarnation) = (self.node, self.consensus.incarnation());
-        let names = |header, this: &str| headers.get(header).is_some_and(|meant| meant == this);
-        if names(VOTER, &node.to_string()) && names(INCARNATION, &incarnation.to_string()) {
-            return None;
-        }
-        let text = format!("this is voter {node}, incarnation {incarnation}");
-        Some((StatusCode::MISDIRECTED_REQUEST, text).into_response())
+            .with_state(Arc::clone(self));
+        let sender = Sender::VoterNaming(self.node, self.consensus.incarnation());
+        admit_only(sender, &self.secret, routes)
     }
 }
 
 /// Answers another voter's message.
-async fn raft(State(server): State<Arc<RpcServer>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    if let Some(refusal) = server.refuse(&head.headers) {
-        return refusal;
-    }
-    let message = match timeout(MESSAGE_TIMEOUT, to_bytes(body, MESSAGE_BYTES_MAX)).await {
-        Ok(Ok(message)) => message,
-        Ok(Err(error)) => {
-            return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();
-        }
-        Err(_) => return StatusCode::REQUEST_TIMEOUT.into_response(),
+async fn raft(State(server): State<Arc<RpcServer>>, body: Body) -> Response {
+    let message = match read_body(body, MESSAGE_BYTES_MAX, MESSAGE_TIMEOUT).await {
+        Ok(message) => message,
+        Err(BodyError::Late(_)) => return StatusCode::REQUEST_TIMEOUT.into_response(),
+        Err(error) => return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response(),
     };
     match server.consensus.handle_message(&message).await {
         Ok(answer) => Body::from(answer).into_response(),
@@ -108,15 +82,9 @@ async fn raft(State(server): State<Arc<RpcServer>>, request: Request) -> Respons
 /// Accepts the socket on which the leader sends its appends.
 async fn appends(
     State(server): State<Arc<RpcServer>>,
-    headers: HeaderMap,
+    Extension(mut admitted): Extension<AuthorizedPeer>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
-    let Some(mut admitted) = server.secret.admit(&headers) else {
-        return unauthorized();
-    };
-    if let Some(refusal) = server.refuse_misdirected(&headers) {
-        return refusal;
-    }
     match upgrade {
         Ok(upgrade) => {
             let consensus = server.consensus.clone();

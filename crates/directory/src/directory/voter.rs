@@ -38,7 +38,7 @@ impl Directory {
             Some(payload) => self.client.post(url, path, to_json(payload)?),
             None => self.client.get(url, path),
         };
-        let request = request.header(headers::CELL, cell.0).with_crc();
+        let request = request.header(headers::CELL, cell.0);
         let deadline = Deadline::after(limit);
         let sent = deadline.timeout(request.send()).await;
         let answer = sent

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
@@ -60,28 +60,21 @@ impl Listing {
     }
 }
 
-type AuthCheck = dyn Fn(&HeaderMap) -> Option<Response> + Send + Sync;
-
-struct Server {
-    archive: Option<Arc<Archive>>,
-    refuse: Box<AuthCheck>,
-}
+type Shared = State<Option<Arc<Archive>>>;
 
 /// Returns the routes by which other members read this voter's history. `archive` is `None` if it keeps none.
-///
-/// `refuse` returns the error response for a request that lacks the cluster secret or is meant for another voter.
-pub fn routes<S>(archive: Option<Arc<Archive>>, refuse: Box<AuthCheck>) -> Router<S> {
+pub fn routes(archive: Option<Arc<Archive>>) -> Router {
     let of_database = format!("{HISTORY_PATH}/{{database}}");
     Router::new()
         .route(HISTORY_PATH, get(histories))
         .route(&of_database, get(listing))
         .route(&format!("{of_database}/{{file}}/{{from}}"), get(piece))
-        .with_state(Arc::new(Server { archive, refuse }))
+        .with_state(archive)
 }
 
-async fn histories(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
+async fn histories(State(archive): Shared) -> Response {
     let histories = async {
-        let Some(archive) = &server.archive else {
+        let Some(archive) = &archive else {
             return Ok(Some(json(&HistoryList::default())));
         };
         Ok(Some(json(&HistoryList {
@@ -89,14 +82,10 @@ async fn histories(State(server): State<Arc<Server>>, headers: HeaderMap) -> Res
             databases: archive.histories().await?,
         })))
     };
-    answer(&server, &headers, histories).await
+    answer(histories.await)
 }
 
-async fn listing(
-    State(server): State<Arc<Server>>,
-    Path(database): Path<LocalId>,
-    headers: HeaderMap,
-) -> Response {
+async fn listing(State(archive): Shared, Path(database): Path<LocalId>) -> Response {
     let list = |history: &History| {
         let directory = history.directory();
         let deleted = read_deleted_ms(directory).map_err(|error| failed("read", directory, error));
@@ -108,41 +97,26 @@ async fn listing(
             deleted_ms: deleted?,
         }))
     };
-    let listing = async {
-        match &server.archive {
-            Some(archive) => archive.read(database, list).await.map(Some),
-            None => Ok(None),
-        }
-    };
-    answer(&server, &headers, listing).await
+    answer(match &archive {
+        Some(archive) => archive.read(database, list).await.map(Some),
+        None => Ok(None),
+    })
 }
 
 async fn piece(
-    State(server): State<Arc<Server>>,
+    State(archive): Shared,
     Path((database, file, from)): Path<(LocalId, String, u64)>,
-    headers: HeaderMap,
 ) -> Response {
-    let piece = async {
-        match &server.archive {
-            Some(archive) if FileInfo::is_name(&file) => {
-                archive.read_piece(database, &file, from).await.map(Some)
-            }
-            Some(_) | None => Ok(None),
+    answer(match &archive {
+        Some(archive) if FileInfo::is_name(&file) => {
+            archive.read_piece(database, &file, from).await.map(Some)
         }
-    };
-    answer(&server, &headers, piece).await
+        Some(_) | None => Ok(None),
+    })
 }
 
-/// Builds the response from `body`, unless `refuse` rejects the request. A `body` of `None` becomes a 404.
-async fn answer(
-    server: &Server,
-    headers: &HeaderMap,
-    body: impl Future<Output = Result<Option<Vec<u8>>, HistoryError>>,
-) -> Response {
-    if let Some(refusal) = (server.refuse)(headers) {
-        return refusal;
-    }
-    match body.await {
+fn answer(body: Result<Option<Vec<u8>>, HistoryError>) -> Response {
+    match body {
         Ok(Some(body)) => body.into_response(),
         Ok(None) => (StatusCode::NOT_FOUND, "this voter keeps no such history").into_response(),
         Err(error) => (StatusCode::CONFLICT, with_causes(&error)).into_response(),

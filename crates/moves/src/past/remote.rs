@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::response::{IntoResponse, Response};
@@ -13,15 +13,16 @@ use axum::routing::post;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tidemark_cells::{addressed_cell, term_if_leading};
 use tidemark_directory::{Directory, not_leader, refusal, reply};
 use tidemark_history::{REMOTE_PAGES_MAX, RemoteState};
 use tidemark_host::{Deadline, Threads, on_thread};
-use tidemark_net::{ClusterSecret, read_whole, unauthorized};
+use tidemark_net::{read_json, read_whole};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery};
 use tidemark_protocol::{
     CellId, DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
-    failure_texts, headers,
+    failure_texts,
 };
 
 use super::deleted::Deleted;
@@ -84,12 +85,9 @@ impl PastRequest {
     }
 
     async fn read(body: Body, deadline: Deadline) -> Result<Self, Failure> {
-        let body = deadline.timeout(to_bytes(body, REQUEST_BYTES_MAX)).await;
-        let question = body
-            .ok()
-            .and_then(|body| serde_json::from_slice(&body.ok()?).ok());
+        let question = read_json(body, REQUEST_BYTES_MAX, deadline.remaining()).await;
         // Not a bad request: the client made no mistake, and must not conclude that the history is gone.
-        question.ok_or_else(failure_texts::malformed_history_request)
+        question.map_err(|_| failure_texts::malformed_history_request())
     }
 }
 
@@ -269,51 +267,34 @@ impl RemoteState for RemotePastState {
 
 struct Server {
     history: Arc<dyn CellHistory>,
-    secret: ClusterSecret,
     threads: Arc<dyn Threads>,
 }
 
-/// Returns the routes by which other cells and other members read this voter's history.
-pub fn routes(
-    history: Arc<dyn CellHistory>,
-    secret: ClusterSecret,
-    threads: Arc<dyn Threads>,
-) -> Router {
-    let server = Arc::new(Server {
-        history,
-        secret,
-        threads,
-    });
-    Router::new()
-        .route(PAST_PATH, post(serve))
-        .route(MEMBER_PATH, post(serve_member))
-        .with_state(server)
+/// Returns the route by which other cells read this voter's history.
+pub fn cell_routes(history: Arc<dyn CellHistory>, threads: Arc<dyn Threads>) -> Router {
+    let routes = Router::new().route(PAST_PATH, post(serve));
+    routes.with_state(Arc::new(Server { history, threads }))
+}
+
+/// Returns the route by which the other members of its cell read this voter's history.
+pub fn member_routes(history: Arc<dyn CellHistory>, threads: Arc<dyn Threads>) -> Router {
+    let routes = Router::new().route(MEMBER_PATH, post(serve_member));
+    routes.with_state(Arc::new(Server { history, threads }))
 }
 
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
-    if server.secret.admit(&head.headers).is_none() {
-        return unauthorized();
-    }
-    let meant = head
-        .headers
-        .get(headers::CELL)
-        .and_then(|cell| cell.to_str().ok()?.parse().ok());
-    if server
-        .history
-        .directory()
-        .cells()
-        .is_none_or(|cells| Some(cells.own) != meant)
-    {
-        // The address now belongs to a voter of another cell.
+    let (voter, directory) = (server.history.voter(), server.history.directory());
+    // A voter that knows no other cell has lost its disk, or belongs to another cluster.
+    if !directory.has_cells() {
         return not_leader(None);
     }
-    let (voter, deadline) = (server.history.voter(), Deadline::after(LOOKUP_TIMEOUT));
-    let term = *voter.term().borrow();
-    match term {
+    let (term, deadline) = (*voter.term().borrow(), Deadline::after(LOOKUP_TIMEOUT));
+    match term_if_leading(voter, directory, addressed_cell(&head.headers), term) {
         // A deposed leader would lack the newest deletions and moves.
-        Some(term) if voter.confirm(term, deadline).await => {}
-        Some(_) | None => return not_leader(voter.other_leader()),
+        Ok(term) if voter.confirm(term, deadline).await => {}
+        Ok(_) => return not_leader(voter.other_leader()),
+        Err(refusal) => return *refusal,
     }
     let answer = async {
         server
@@ -323,12 +304,8 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
     answer.await.unwrap_or_else(refusal)
 }
 
-async fn serve_member(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    match server.history.refuse(&head.headers) {
-        Some(refusal) => refusal,
-        None => server.answer_member(body).await.unwrap_or_else(refusal),
-    }
+async fn serve_member(State(server): State<Arc<Server>>, body: Body) -> Response {
+    server.answer_member(body).await.unwrap_or_else(refusal)
 }
 
 impl Server {

@@ -35,7 +35,7 @@ use tidemark_host::budget::{Holder, Pool};
 use tidemark_net::AuthorizedPeer;
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{ClusterId, LocalId, NodeId, Region, Regions};
+use tidemark_protocol::{ClusterId, Feature, LocalId, NodeId, Region, Regions};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -49,10 +49,7 @@ use crate::feed::Feed;
 use crate::leases::Leases;
 use crate::source::Source;
 use crate::stream::lease::READ_BUFFER_BYTES;
-use crate::stream::{
-    CELLS, CHILD, CHILDREN, ENVELOPE_BYTES, HeldState, Introduction, LEASE, Lineage, PACKED,
-    PAYLOAD_BYTES_MAX, PROBES, RESUMES, VOTER_LISTS, has_feature,
-};
+use crate::stream::{ENVELOPE_BYTES, HeldState, Introduction, Lineage, PAYLOAD_BYTES_MAX};
 
 /// The size limit of a message from a replica. The largest are those with page hashes.
 const REPLICA_MESSAGE_BYTES_MAX: usize = 2 << 20;
@@ -171,11 +168,12 @@ impl Shipper {
             );
             return (StatusCode::CONFLICT, text).into_response();
         }
-        let supports_cells = has_feature(features, CELLS);
+        let supports_cells = Feature::Cells.is_in(features);
         if !supports_cells && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
-        let orphan = has_feature(features, CHILD)
+        let orphan = Feature::Parents
+            .is_in(features)
             .then(|| self.orphans.try_reserve(Holder::NODE, 1).ok_or(()));
         let Ok(orphan) = orphan.transpose() else {
             let max = self.orphans.size();
@@ -187,18 +185,18 @@ impl Shipper {
         let request = Request {
             admitted,
             url: text(ADVERTISED).map(str::to_owned),
-            wants_voters: has_feature(features, VOTER_LISTS),
-            packed: has_feature(features, PACKED),
-            resumes: has_feature(features, RESUMES),
+            wants_voters: Feature::VoterLists.is_in(features),
+            packed: Feature::Compression.is_in(features),
+            resumes: Feature::ResumableImages.is_in(features),
             supports_cells,
             _orphan: orphan,
         };
-        let mut offered = vec![PROBES, RESUMES, CHILDREN];
-        offered.extend((!self.is_parent).then_some(LEASE));
+        let mut offered = vec![Feature::Probes, Feature::ResumableImages, Feature::Children];
+        offered.extend((!self.is_parent).then_some(Feature::ReadLeases));
         let upgrade = upgrade
             .max_message_size(REPLICA_MESSAGE_BYTES_MAX)
             .max_frame_size(REPLICA_MESSAGE_BYTES_MAX);
-        let mut response = if has_feature(features, LEASE) && !self.is_parent {
+        let mut response = if Feature::ReadLeases.is_in(features) && !self.is_parent {
             let (term, admitted) = (introduction.term, request.admitted);
             let upgrade = upgrade.read_buffer_size(READ_BUFFER_BYTES);
             upgrade.on_upgrade(move |socket| lease_connection::serve(self, term, admitted, socket))
@@ -206,7 +204,7 @@ impl Shipper {
             upgrade.on_upgrade(move |socket| replica_stream::serve(self, request, socket))
         };
         let introduction = HeaderValue::try_from(introduction.text()).expect("plain ASCII");
-        let features = HeaderValue::try_from(offered.join(", ")).expect("plain ASCII");
+        let features = HeaderValue::try_from(Feature::list(&offered)).expect("plain ASCII");
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(STREAM), features);
         headers.insert(HeaderName::from_static(SOURCE), introduction);

@@ -1,28 +1,10 @@
 //! The HTTP headers that a replica and its source exchange in the stream's handshake.
 //!
-//! Each side lists its optional features as words in the header `tidemark-stream`.
+//! Each side lists its optional [features](tidemark_protocol::Feature) in the header `tidemark-stream`.
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, Epoch, NodeId, Position, Term};
-
-/// Feature flag: the source supports freshness probes. A source without it would close the connection on a probe.
-pub const PROBES: &str = "asks";
-/// Feature flag: the replica accepts the list of voters.
-pub const VOTER_LISTS: &str = "voters";
-/// Feature flag: the replica requests compression of large messages.
-pub const PACKED: &str = "zstd";
-/// Feature flag for resumable images. A replica with it keeps pages that arrive before `ImageBegin`. A source with it guarantees that
-/// these pages belong to the coming image, and not to a cancelled one.
-pub const RESUMES: &str = "resumes";
-/// Feature flag: the replica supports hidden catalogue rows and local ids. A cluster of several cells requires it.
-pub const CELLS: &str = "cells";
-/// Feature flag: the replica is configured to follow parent replicas. Parents accept only replicas with this flag.
-pub const CHILD: &str = "child";
-/// Feature flag: the source accepts a parent replica's list of children.
-pub const CHILDREN: &str = "children";
-/// Feature flag: the source grants read leases. From a replica, it asks for the connection of a lease instead of a stream.
-pub const LEASE: &str = "lease";
 
 /// The code with which a source closes the stream when a replica holds a state that the source [lacks](Lineage::Lacks). The
 /// reason is the UUID of the database.
@@ -89,11 +71,6 @@ pub struct Parent {
 
 fn home() -> CellId {
     CellId::HOME
-}
-
-/// Whether the comma-separated header `tidemark-stream` lists this feature flag.
-pub fn has_feature(header: &str, word: &str) -> bool {
-    header.split(',').any(|feature| feature.trim() == word)
 }
 
 impl HeldState {

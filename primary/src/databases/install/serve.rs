@@ -19,7 +19,6 @@ use axum::routing::post;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tidemark_consensus::Consensus;
-use tidemark_net::{ClusterSecret, unauthorized};
 use tidemark_protocol::{LocalId, Term};
 use tidemark_replication::stream::SourceMessage;
 use tidemark_replication::{ImageError, ImageSender, Shipper};
@@ -53,7 +52,6 @@ pub(crate) struct ImageServer {
     databases: Arc<Databases>,
     consensus: Consensus,
     shipper: Arc<Shipper>,
-    secret: ClusterSecret,
 }
 
 impl ImageServer {
@@ -61,13 +59,11 @@ impl ImageServer {
         databases: Arc<Databases>,
         consensus: Consensus,
         shipper: Arc<Shipper>,
-        secret: ClusterSecret,
     ) -> Router {
         let server = Arc::new(Self {
             databases,
             consensus,
             shipper,
-            secret,
         });
         let routes = Router::new().route(IMAGE_PATH, post(image));
         routes.with_state(server)
@@ -76,14 +72,10 @@ impl ImageServer {
 
 async fn image(
     State(server): State<Arc<ImageServer>>,
-
     UrlPath(uuid): UrlPath<String>,
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    if server.secret.admit(&head.headers).is_none() {
-        return unauthorized();
-    }
     let Ok(database) = uuid.parse::<LocalId>() else {
         return (StatusCode::BAD_REQUEST, "the path names no database").into_response();
     };

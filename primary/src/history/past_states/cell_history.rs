@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::http::HeaderMap;
-use axum::response::Response;
 use tidemark_cells::Voter;
 use tidemark_directory::Directory;
 use tidemark_history::{Archive, Gap, HistoryError, PastState, Peer, StateAtTime};
@@ -70,10 +68,6 @@ impl CellHistory for PastStates {
 
     fn members(&self) -> Vec<Peer> {
         crate::history::peers(self).unwrap_or_default()
-    }
-
-    fn refuse(&self, headers: &HeaderMap) -> Option<Response> {
-        self.rpc.refuse(headers)
     }
 
     fn applied(&self, database: LocalId) -> Option<Position> {

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -21,7 +21,7 @@ use tidemark_archive::Link;
 use tidemark_catalogue::Catalogue;
 use tidemark_consensus::{MemberStatus, RequestTable};
 use tidemark_host::Deadline;
-use tidemark_net::{PeerClient, PeerRequest};
+use tidemark_net::{PeerClient, PeerRequest, read_body};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
 use tidemark_protocol::{Failure, with_causes};
@@ -198,13 +198,9 @@ pub(crate) fn copy_routes(history: Arc<PastStates>) -> Router {
         .with_state(history)
 }
 
-async fn copy(State(history): State<Arc<PastStates>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    if let Some(refusal) = history.rpc.refuse(&head.headers) {
-        return refusal;
-    }
-    let body = timeout(MEMBER_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await;
-    let asked = body.ok().and_then(Result::ok).and_then(|body| {
+async fn copy(State(history): State<Arc<PastStates>>, body: Body) -> Response {
+    let body = read_body(body, BODY_BYTES_MAX, MEMBER_TIMEOUT).await;
+    let asked = body.ok().and_then(|body| {
         let (link, clock_ms) = body.split_last_chunk()?;
         Some((Link::decode(link).ok()?, u64::from_le_bytes(*clock_ms)))
     });
