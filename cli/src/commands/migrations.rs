@@ -25,12 +25,12 @@ use tidemark_migrations::wrangler::{self, Binding};
 use tidemark_protocol::pattern::NamePattern;
 
 use self::ledger::Ledger;
-pub(crate) use self::local::LocalSchema;
+pub(crate) use self::local::{LocalSchema, mentions_statements};
 use self::many::{BulkMigrator, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use super::db::find_database;
 use super::sizes;
-use super::statements::{self, FlawedGuard};
+use super::statements::{self, Review};
 use super::transfer::Target;
 use crate::terminal::note;
 use crate::{output, progress, terminal};
@@ -117,7 +117,7 @@ struct Checks {
     accept_changed: Vec<String>,
     /// What the check of the named statements has found. Whether it stops the command depends on the database.
     #[arg(skip)]
-    flawed_guards: Vec<FlawedGuard>,
+    review: Review,
 }
 
 #[derive(clap::Args, Debug)]
@@ -202,8 +202,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 && let Ok((folder, _)) = args.project.find(args.named())
                 && let Some(newest) = local::newest_statements(&folder)
             {
-                checks.flawed_guards =
-                    statements::check_migrations(LocalSchema::of(&folder), &newest)?;
+                checks.review = Review::of(LocalSchema::of(&folder), &newest).map_err(|error| {
+                    anyhow::anyhow!(
+                        "nothing was applied, because the migrations leave a named statement that cannot run: {error:#}. Add a migration that \
+                         mends it, or give --skip-statements-check"
+                    )
+                })?;
             }
             if let Some(pattern) = args.pattern(many.needs_pattern() || rollout.canary.is_some())? {
                 let many = BulkMigrator::begin(pattern, &args, &many, Some(&checks)).await?;

@@ -5,6 +5,7 @@ mod compile;
 mod constraints;
 mod guards;
 mod old_clients;
+mod review;
 mod traps;
 mod types;
 
@@ -13,12 +14,13 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
-use tidemark_apps::{Definition, VIEW, parse_statements, view_sql};
+use tidemark_apps::{Definition, VIEW, near_marks, parse_statements, view_sql};
 use tidemark_migrations::folder::read_text;
 
 use self::compile::{MisspeltColumns, compile};
 pub(super) use self::guards::FlawedGuard;
 pub(super) use self::old_clients::Released;
+pub(super) use self::review::{Installed, Review};
 use super::migrations::{LocalSchema, ProjectArgs};
 use crate::output::counted;
 use crate::terminal::{self, note};
@@ -143,39 +145,14 @@ pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow:
     ))
 }
 
-/// Fails if a named statement does not compile after all migrations, and returns the flawed `require` checks. `newest` is the last
-/// migration that defines named statements; its SQL is checked instead if `schema` is an error.
-pub(super) fn check_migrations(
-    schema: anyhow::Result<LocalSchema>,
-    newest: &str,
-) -> anyhow::Result<Vec<FlawedGuard>> {
-    // Only warn if the migrations fail locally: the real database may have tables that no migration creates.
-    let Ok(mut schema) = schema.inspect_err(|error| note!("warning: {error:#}. {SKIPPED_CHECKS}"))
-    else {
-        return Ok(FlawedGuard::in_migration(newest));
-    };
-    let mut check = || {
-        let definitions = read_installed(&mut schema)?;
-        let mut misspelt = MisspeltColumns::new();
-        for definition in &definitions {
-            let compiled = compile(&mut schema, definition, &mut misspelt)
-                .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
-            for (_, text) in compiled.unknown_columns {
-                note!("warning: the named statement {} {text}", definition.name);
-            }
-        }
-        anyhow::Ok(FlawedGuard::find(&definitions, Some(&schema), &misspelt))
-    };
-    check().map_err(|error| {
-        anyhow!(
-            "nothing was applied, because the migrations leave a named statement that cannot run: {error:#}. Add a migration that \
-             mends it, or give --skip-statements-check"
-        )
-    })
-}
-
 fn read(file: &Path) -> anyhow::Result<Vec<Definition>> {
-    parse_statements(&read_text(file)?).map_err(|error| anyhow!("{}, {error}", file.display()))
+    let (text, file) = (read_text(file)?, file.display());
+    for (line, mark) in near_marks(&text) {
+        note!(
+            "warning: {file}, line {line}: this comment has no effect. If you mean the mark `{mark}`, write exactly that word after `--`, on a line of its own"
+        );
+    }
+    parse_statements(&text).map_err(|error| anyhow!("{file}, {error}"))
 }
 
 /// Returns the named statements that the migrations have installed in their view.

@@ -34,7 +34,9 @@ pub use definition::{Definition, Step, Transaction, last_rows};
 pub use guard::GuardFlaw;
 pub use key_set::KeySet;
 pub use limits::UserLimits;
-pub use statements::{StatementsError, VIEW, is_name, parse_statements, parse_stored, view_sql};
+pub use statements::{
+    StatementsError, VIEW, is_name, near_marks, parse_statements, parse_stored, view_sql,
+};
 pub use token::User;
 pub use values::{ARGUMENTS_BYTES_MAX, Claims, TypedName, ValueType};
 

@@ -23,6 +23,7 @@ use std::fmt::Write as _;
 use tidemark_protocol::dump::quote_text;
 use tidemark_protocol::sql::{TokenKind, first_token, only_reads};
 
+pub use self::marks::near_marks;
 use self::marks::{OF_VERSION_2, parse_mark};
 use self::rules::Rules;
 use crate::conflict::Conflict;

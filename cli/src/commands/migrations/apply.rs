@@ -18,7 +18,7 @@ use tidemark_protocol::{Right, failure_texts};
 use super::ledger::{Ledger, ROW_MISSING_ERROR, ROW_MISSING_REASON};
 use super::plan::Plan;
 use super::{Checks, DatabaseArgs, changed_files, checksums, local};
-use crate::commands::statements::FlawedGuard;
+use crate::commands::statements::{FlawedGuard, Installed};
 use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
@@ -228,11 +228,20 @@ pub(super) async fn pending(
             name,
         });
     }
-    for guard in &checks.flawed_guards {
-        if !migrations.is_empty() {
-            guard.refuse_if_new(&ledger.client, &ledger.uuid).await?;
-        }
-        guard.warn();
+    if !migrations.is_empty()
+        && let Some(guard) = checks
+            .review
+            .new_open_guard(&ledger.client, &ledger.uuid)
+            .await?
+    {
+        bail!(
+            "nothing was applied, because the migrations would release a guard that may admit everybody. {guard}. Replace the \
+             pending migration that has it with a mended one. If another database has applied that file, add a migration that \
+             mends it instead. To release it as it is, give --skip-statements-check"
+        );
+    }
+    for warning in &checks.review.warnings {
+        note!("warning: {warning}");
     }
     if !migrations.is_empty() {
         warn_of_earlier_guards(plan);
@@ -296,6 +305,11 @@ impl Migration {
             );
         };
         let mut checksum = Some(checksum.as_str());
+        let (client, uuid) = (&ledger.client, &ledger.uuid);
+        let before = match local::mentions_statements(body) {
+            true => Some(Installed::read(client, uuid).await?),
+            false => None,
+        };
         // The loop ends: each retry either drops the checksum, or follows another client applying one of our migrations.
         while !recorded.contains(&self.recorded_as) {
             let sql = format!(
@@ -311,6 +325,11 @@ impl Migration {
                             "warning: {name} gets no checksum, because the token lacks the right 'schema' to create the table {}",
                             checksums::table(&ledger.table)
                         );
+                    }
+                    if let Some(before) = &before
+                        && let Some(changes) = before.changes(client, uuid).await
+                    {
+                        note!("{name} {changes}");
                     }
                     recorded.retain(|it| !self.replaces.contains(it));
                     recorded.insert(self.recorded_as.clone());

@@ -1,6 +1,7 @@
 //! Applies all migrations to an empty database in a temporary folder, to learn the schema without a node.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use tempfile::TempDir;
@@ -16,6 +17,9 @@ use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
 use tidemark_protocol::sql::skip_to_statement;
 
 use crate::commands::statements::Released;
+
+/// How long one migration may take on the empty database.
+const RUN_MAX: Duration = Duration::from_secs(60);
 
 /// A temporary database with all migrations of a folder applied.
 pub(crate) struct LocalSchema {
@@ -52,14 +56,31 @@ pub(super) fn statements_in(folder: &Folder, path: &str) -> Option<String> {
     mentions_statements(&sql).then_some(sql)
 }
 
-fn mentions_statements(sql: &str) -> bool {
+pub(crate) fn mentions_statements(sql: &str) -> bool {
     sql.to_ascii_lowercase().contains(VIEW)
 }
 
 impl LocalSchema {
     pub(super) fn of(folder: &Folder) -> anyhow::Result<Self> {
+        let migrations = Layout::of(folder, &[])?.migrations;
+        Self::of_migrations(Vec::from_iter(migrations.iter().map(|migration| {
+            let path = &*migration.file.path;
+            let read = || {
+                anyhow::ensure!(migration.file.kind != Kind::Program, "it is a program");
+                Ok(sections::up(&folder.read(path)?)?.sql)
+            };
+            (path, read())
+        })))
+    }
+
+    /// Runs migrations, of which each has a name and its SQL.
+    pub(crate) fn of_migrations(
+        migrations: Vec<(&str, anyhow::Result<String>)>,
+    ) -> anyhow::Result<Self> {
         let temporary = tempfile::tempdir().context("make a temporary folder")?;
-        let file = SqliteFile::create(&temporary.path().join("schema.db"), "SELECT 1", usize::MAX)?;
+        let mut file =
+            SqliteFile::create(&temporary.path().join("schema.db"), "SELECT 1", usize::MAX)?;
+        file.run_max = RUN_MAX;
         let mut schema = Self {
             file,
             _folder: temporary,
@@ -70,15 +91,12 @@ impl LocalSchema {
             views: Vec::new(),
         };
         let mut released_columns = BTreeSet::new();
-        let migrations = Layout::of(folder, &[])?.migrations;
-        let last_release = migrations
-            .iter()
-            .rposition(|it| statements_in(folder, &it.file.path).is_some());
-        for (index, migration) in migrations.iter().enumerate() {
-            let path = &migration.file.path;
-            let mut apply = || {
-                anyhow::ensure!(migration.file.kind != Kind::Program, "it is a program");
-                let sql = sections::up(&folder.read(path)?)?.sql;
+        let is_release =
+            |sql: &anyhow::Result<String>| sql.as_deref().is_ok_and(mentions_statements);
+        let last_release = migrations.iter().rposition(|(_, sql)| is_release(sql));
+        for (index, (path, sql)) in migrations.into_iter().enumerate() {
+            let apply = || {
+                let sql = sql?;
                 let script = script::prepare(&sql)?;
                 if !skip_to_statement(&script).is_empty() {
                     let ran = schema.file.run(&script, Rules::Script, &mut Discard);

@@ -1,9 +1,7 @@
 //! Checks the guards (`-- require:` access checks) of named statements. A guard that can never fail admits every user, so it blocks
 //! the migration, unless the database already has it.
 
-use anyhow::{Context as _, ensure};
-use tidemark_apps::{Definition, GuardFlaw, VIEW, parse_stored};
-use tidemark_client::{Client, FailureKind};
+use tidemark_apps::{Definition, GuardFlaw, parse_stored};
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::compile::MisspeltColumns;
@@ -15,8 +13,8 @@ use crate::terminal::note;
 #[display("{name}: `-- require: {word}` {flaw}")]
 pub(crate) struct FlawedGuard {
     /// The name and the source text of the named statement that has the guard.
-    name: String,
-    source: String,
+    pub(super) name: String,
+    pub(super) source: String,
     pub(super) line: usize,
     word: String,
     flaw: Flaw,
@@ -77,28 +75,6 @@ impl FlawedGuard {
             self.flaw,
             Flaw::Form(GuardFlaw::AlwaysReturnsRow) | Flaw::MisspeltColumn(_)
         )
-    }
-
-    /// Fails if this guard may admit everybody, unless the database already has the same statement.
-    pub(crate) async fn refuse_if_new(&self, client: &Client, uuid: &str) -> anyhow::Result<()> {
-        if !self.is_error() {
-            return Ok(());
-        }
-        let query = client
-            .database(uuid)
-            .prepare(format!("SELECT source FROM {VIEW} WHERE name = ?"));
-        let stored = match query.bind(&*self.name).first::<String>().await {
-            // The database has no named statements yet.
-            Err(error) if error.kind() == Some(FailureKind::Sql) => None,
-            stored => stored.context("read the named statements")?,
-        };
-        ensure!(
-            stored.is_some_and(|it| it.lines().eq(self.source.lines())),
-            "nothing was applied, because the migrations would release a guard that may admit everybody. {self}. Replace the \
-             pending migration that has it with a mended one. If another database has applied that file, add a migration that \
-             mends it instead. To release it as it is, give --skip-statements-check"
-        );
-        Ok(())
     }
 
     pub(crate) fn warn(&self) {

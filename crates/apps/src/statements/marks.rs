@@ -1,5 +1,7 @@
 //! Recognises marks such as `-- require:`. They are SQL comments, so a typo would silently drop a check. Near misses are errors.
 
+use tidemark_protocol::sql::{TokenKind, first_token};
+
 use super::is_name;
 
 /// These marks are ordinary comments in a source that was stored without a version, and unless they are in lower case.
@@ -43,6 +45,42 @@ pub(super) fn parse_mark<'t>(
         )),
         Some(_) | None => Ok(None),
     }
+}
+
+/// Returns each comment of a file that looks like a mark and is none: its line, and the mark. It is no error, because it may be prose.
+pub fn near_marks(text: &str) -> Vec<(usize, &'static str)> {
+    let (text, mut at, mut found) = (
+        text.replace("\r\n", "\n").replace('\r', "\n"),
+        0,
+        Vec::new(),
+    );
+    while let Some((kind, bytes)) = first_token(&text.as_bytes()[at..]) {
+        let (before, token) = (&text[..at], &text[at..at + bytes]);
+        at += bytes;
+        if kind != TokenKind::Blank || parse_mark(token, before, false, true) != Ok(None) {
+            continue;
+        }
+        let comment = token.trim_matches(|it: char| it.is_whitespace() || "-/*".contains(it));
+        let key = comment
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase();
+        let resembles = |mark: &&str| {
+            key.strip_suffix('s').unwrap_or(&key) == *mark
+                || (mark.len() > 4 && strsim::osa_distance(&key, mark) <= 1)
+        };
+        let marks: &[&str] = match comment.contains(':') {
+            true => &[
+                "conflict", "every", "let", "public", "returns", "rule", "shared",
+            ],
+            false => &["public", "shared"],
+        };
+        let mark = marks.iter().copied().find(resembles);
+        found.extend(mark.map(|mark| (1 + before.matches('\n').count(), mark)));
+    }
+    found
 }
 
 /// If a comment looks like a misspelt `require:` or `name:`, returns the correct form. Ignoring either would drop a guard.

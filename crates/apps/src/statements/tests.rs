@@ -267,3 +267,17 @@ fn first_version_refuses_each_source_that_it_would_misread() {
         );
     }
 }
+
+#[test]
+fn comments_that_look_like_marks_are_found_and_stay_comments() {
+    let text = "-- name: add(id text)\r\n-- Conflict: t.id = taken\n-- conflicts: t.id = taken\n-- Public\n-- Role: any\n\
+                -- Lets a user add a row.\nINSERT INTO t VALUES (:id, $sub, '-- Rule: a'); -- let: b\n-- conflict";
+    let found = [(2, "conflict"), (3, "conflict"), (4, "public"), (7, "let")];
+    assert_eq!(near_marks(text), found);
+    let definitions = parse_statements(text).expect("they are comments");
+    assert!(!definitions[0].is_public);
+    assert_eq!(
+        near_marks("-- name: a\n-- public\n-- conflict: t.id = taken\nSELECT 1;"),
+        []
+    );
+}

@@ -92,6 +92,15 @@ const latin = { database: branch, select: "SELECT CAST(x'ff41' AS TEXT)", write:
 await refused("copy_rows", latin, "column 1", "CAST(column AS BLOB)");
 await ok("copy_rows", { ...latin, select: "SELECT x'ff41'" }, "ran for 1 row");
 await ok("query", { database: branch, sql: "SELECT hex(name) FROM customers WHERE id = 1" }, "FF41");
+const release = (name, source) => `DROP VIEW IF EXISTS tidemark_statements; CREATE VIEW tidemark_statements(name, source) AS VALUES ('${name}', '${source}');`;
+const mine = release("mine", "-- name: mine\nSELECT note FROM orders WHERE customer = $sub;");
+const indexes = "CREATE VIRTUAL TABLE words USING fts5(a); CREATE TABLE points (v F32_BLOB(2)); CREATE INDEX near ON points (libsql_vector_idx(v));";
+await ok("migrate", { database: branch, sql: indexes + mine }, "adds the named statements mine");
+await refused("migrate", { database: branch, sql: "ALTER TABLE orders RENAME note TO text" }, "mine: no such column: note");
+const open = release("all", "VERSION 2;\n-- name: all\n-- require: not_staff\nSELECT EXISTS (SELECT 1 FROM customers WHERE id = $sub);\nSELECT * FROM orders;");
+await refused("migrate", { database: branch, sql: open }, "not_staff");
+await refused("copy_rows", { ...latin, select: "SELECT 1", write: open }, "use migrate");
+await ok("migrate", { database: branch, sql: "DROP VIEW tidemark_statements" }, "removes the named statements mine");
 await ok("difference", { database: branch, table: "ordres" }, "neither state has it");
 await ok("delete_branch", { database: branch });
 // The name now belongs to somebody else.

@@ -8,11 +8,14 @@ use serde::Deserialize;
 use tidemark_client::{
     Bookmark, CompareQuery, DatabaseInfo, Error, Moment, Past, Statement, Value,
 };
-use tidemark_migrations::script;
+use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
+use tidemark_protocol::sql::{head, statements};
 
 use super::{Answer, Tools, read_only, with_differences};
 use crate::commands::db::find_database;
+use crate::commands::migrations::{LocalSchema, mentions_statements};
+use crate::commands::statements::{Installed, Review};
 use crate::moment::{self, short};
 use crate::output::counted;
 
@@ -20,6 +23,11 @@ use crate::output::counted;
 const BRANCHES_MAX: usize = 10;
 /// The most rows that `copy_rows` writes, each by a statement of its own.
 const COPIED_ROWS_MAX: usize = 10_000;
+
+/// Selects the statements that make a database's schema. SQLite makes the tables of full-text and vector indexes by itself.
+const CREATE_STATEMENTS: &str = "SELECT sql FROM sqlite_schema WHERE sql NOTNULL AND name NOT GLOB 'sqlite_*' \
+    AND tbl_name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow' UNION SELECT 'libsql_vector_meta_shadow' \
+        UNION SELECT name || '_shadow' FROM sqlite_schema WHERE type = 'index') ORDER BY type != 'table', type = 'trigger', rowid";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -89,7 +97,13 @@ impl Tools {
 
     pub(super) async fn migrate(&self, database: &str, sql: &str) -> anyhow::Result<String> {
         let info = self.find_writable(database).await?;
-        let sql = script::prepare(sql)?;
+        let up = sections::up(sql)?;
+        let sql = script::prepare(&up.sql)?;
+        let mut notes = self.review(&info.uuid, &sql).await?;
+        if up.leaves_out_unmarked {
+            notes.push("the SQL below `-- Down` was left out".to_owned());
+        }
+        let installed = Installed::read(&self.client, &info.uuid).await?;
         let check = if script::drops_table(&sql) {
             script::CHECK_DROPS
         } else {
@@ -102,9 +116,49 @@ impl Tools {
             .await;
         let after = ran.map_err(|error| explain(&error, before))?.bookmark;
         let after = after.and_then(|it| it.parse().ok());
+        let changes = installed.changes(&self.client, &info.uuid).await;
+        notes.extend(changes.map(|it| format!("the SQL {it}")));
         Ok(self
-            .report("The SQL was committed", &info, before, after)
+            .report("The SQL was committed", &info, (before, after), &notes)
             .await)
+    }
+
+    /// Checks the named statements as `migrations apply` does, in the schema that `sql` would make. Returns the warnings.
+    async fn review(&self, uuid: &str, sql: &str) -> anyhow::Result<Vec<String>> {
+        let objects = self.client.database(uuid).prepare(CREATE_STATEMENTS);
+        let objects = objects
+            .all::<String>()
+            .await
+            .context("read the schema")?
+            .rows;
+        let schema = String::from_iter(
+            objects
+                .iter()
+                .flat_map(|it| statements(it))
+                .flat_map(|it| [it, ";\n"]),
+        );
+        // The copy of the schema has no rows, so statements about rows could fail there.
+        let changes = statements(sql).filter(|it| head(it).action().changes_schema());
+        let changes = String::from_iter(changes.flat_map(|it| [it, ";\n"]));
+        if changes.is_empty() || !(mentions_statements(&schema) || mentions_statements(&changes)) {
+            return Ok(Vec::new());
+        }
+        let review = tokio::task::spawn_blocking(move || {
+            let migrations = vec![
+                ("the present schema", Ok(schema)),
+                ("the SQL", Ok(changes.clone())),
+            ];
+            Review::of(LocalSchema::of_migrations(migrations), &changes)
+        });
+        let review = review.await?.map_err(|error| {
+            anyhow!("nothing was changed, because the SQL leaves a named statement that cannot run: {error:#}. Mend it in the same SQL")
+        })?;
+        if let Some(guard) = review.new_open_guard(&self.client, uuid).await? {
+            bail!(
+                "nothing was changed, because the SQL would release a guard that may admit everybody. {guard}"
+            );
+        }
+        Ok(review.warnings)
     }
 
     pub(super) async fn restore(&self, database: &str, to: &str) -> anyhow::Result<String> {
@@ -124,8 +178,8 @@ impl Tools {
             .report(
                 &done,
                 &info,
-                restored.previous_bookmark,
-                Some(restored.bookmark),
+                (restored.previous_bookmark, Some(restored.bookmark)),
+                &[],
             )
             .await)
     }
@@ -134,8 +188,8 @@ impl Tools {
     pub(super) async fn copy_rows(&self, arguments: CopyArguments) -> anyhow::Result<String> {
         let info = self.find_writable(&arguments.database).await?;
         ensure!(
-            !script::drops_table(&arguments.write),
-            "write must not drop a table; use migrate for that"
+            !statements(&arguments.write).any(|it| head(it).verb.changes_schema()),
+            "write must not change the schema; use migrate for that"
         );
         let select = read_only::query(&arguments.select, COPIED_ROWS_MAX + 1).context("select")?;
         let source = match &arguments.from_database {
@@ -175,7 +229,12 @@ impl Tools {
         let written = self.client.database(&info.uuid).batch(statements).await;
         let after = written.map_err(|error| explain(&error, before))?.bookmark;
         Ok(self
-            .report(&done, &info, before, after.and_then(|it| it.parse().ok()))
+            .report(
+                &done,
+                &info,
+                (before, after.and_then(|it| it.parse().ok())),
+                &[],
+            )
             .await)
     }
 
@@ -184,8 +243,8 @@ impl Tools {
         &self,
         done: &str,
         database: &DatabaseInfo,
-        before: Bookmark,
-        after: Option<Bookmark>,
+        (before, after): (Bookmark, Option<Bookmark>),
+        notes: &[String],
     ) -> String {
         let mut answer = Answer::default();
         answer.say(format!(
@@ -194,6 +253,10 @@ impl Tools {
         ));
         if let Some(after) = after {
             answer.say(format!("The new state is {}.", short(after)));
+        }
+        // These quote names from the database, so they are data.
+        for note in notes {
+            answer.add(&serde_json::json!({ "note": note }));
         }
         let query = CompareQuery {
             from: Some(Moment::Bookmark(before)),

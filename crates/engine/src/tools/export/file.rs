@@ -51,6 +51,8 @@ pub enum FileError {
 pub struct SqliteFile {
     sql: Sql,
     path: PathBuf,
+    /// The time limit of [`Self::run`].
+    pub run_max: Duration,
 }
 
 impl SqliteFile {
@@ -111,6 +113,7 @@ impl SqliteFile {
                 CACHE_KIB,
             ),
             path: path.to_owned(),
+            run_max: FOREVER,
         };
         let loaded = file.sql.load_schema();
         loaded.map_err(|error| file.failed(&describe(error)))?;
@@ -179,7 +182,7 @@ impl SqliteFile {
         rules: Rules,
         sink: &mut S,
     ) -> Result<(), String> {
-        let control = Control::until(Instant::now() + FOREVER);
+        let control = Control::until(Instant::now() + self.run_max);
         let options = RunOptions::new(Access::Write, rules, &control);
         let ran = self
             .sql

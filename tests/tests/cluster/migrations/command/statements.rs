@@ -383,3 +383,47 @@ async fn check_names_traps_and_changes_that_break_open_pages() {
         check("-- returns: s 'x', big bigint\nSELECT id, n, s, large AS big FROM a").await;
     assert!(!narrower.contains("old clients"), "{narrower}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn release_names_the_statements_that_come_change_and_go() {
+    let (cluster, folder) = (
+        Cluster::start(node_program(), &[]).await,
+        tempfile::tempdir().expect("a folder"),
+    );
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create app").await;
+    project
+        .add("CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT, author TEXT)")
+        .await;
+    project.ok("migrations apply app").await;
+    // No file has ever had these.
+    let live = format!("{MINE}-- name: live\nSELECT $sub;\n-- name: same\nSELECT $sub;");
+    cluster
+        .primary
+        .api()
+        .query("app", &tidemark_tests::Issuer::view_of(&live))
+        .ok()
+        .await;
+
+    let text = format!(
+        "{}-- name: same\nSELECT $sub;\n-- name: me\n-- Conflict: taken = notes.id\nSELECT $sub;",
+        MINE.replace("size", "bytes")
+    );
+    std::fs::write(folder.path().join("statements.sql"), text).expect("write");
+    let printed = project.ok("statements check").await;
+    assert!(
+        printed.contains("line 6: this comment has no effect"),
+        "{printed}"
+    );
+    project
+        .ok("migrations new me --statements statements.sql")
+        .await;
+    for line in ["migrations apply app --try", "migrations apply app"] {
+        let printed = project.ok(line).await;
+        let changes = "adds the named statements me; changes the named statements mine; removes the named statements live\n";
+        assert!(printed.contains(changes), "{line}: {printed}");
+    }
+}
