@@ -19,6 +19,7 @@ mod reads;
 mod retries;
 mod rollouts;
 mod routing;
+mod rules;
 mod service;
 mod suspension;
 mod templates;
