@@ -128,10 +128,11 @@ fn the_check_follows_the_keys_of_temporary_tables() {
         CREATE TEMP TABLE a (id PRIMARY KEY); CREATE TEMP TABLE b (a REFERENCES a ON DELETE CASCADE);
         INSERT INTO a VALUES (1); INSERT INTO b VALUES (1);
         CREATE TEMP TRIGGER first AFTER DELETE ON post BEGIN DELETE FROM a; END;
-        CREATE TEMP TRIGGER second AFTER DELETE ON b BEGIN DELETE FROM note; END;
-        DROP TABLE room; DROP TABLE post;";
-    let refusal = rooms(true).refused(sql);
-    assert!(refusal.contains(r#"deletes rows of "note""#), "{refusal}");
+        CREATE TEMP TRIGGER second AFTER DELETE ON b BEGIN DELETE FROM note; END;";
+    for drops in ["DROP TABLE room; DROP TABLE post;", "DROP TABLE a;"] {
+        let refusal = rooms(true).refused(&format!("{sql}{drops}"));
+        assert!(refusal.contains(r#"deletes rows of "note""#), "{refusal}");
+    }
 }
 
 #[test]

@@ -89,6 +89,10 @@ impl Step {
 
     /// Returns what remains of a step whose table is a temporary one. Such a table may have the name of a stored one, and hide it.
     pub(in crate::sql) fn on_temporary_table(self) -> Self {
+        // Its drop may still reach stored tables, through a trigger.
+        if let Self::Drop(table) = self {
+            return Self::Drop(format!("temp.{table}"));
+        }
         let Self::Copy(copy) = self else {
             return Self::Other;
         };
