@@ -1,7 +1,7 @@
 //! Checks the guards (`-- require:` access checks) of named statements. A guard that can never fail admits every user, so it blocks
 //! the migration, unless the database already has it.
 
-use tidemark_apps::{Definition, GuardFlaw, parse_stored};
+use tidemark_apps::{Definition, GuardFlaw, Step, parse_stored};
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::compile::MisspeltColumns;
@@ -75,6 +75,17 @@ impl FlawedGuard {
             self.flaw,
             Flaw::Form(GuardFlaw::AlwaysReturnsRow) | Flaw::MisspeltColumn(_)
         )
+    }
+
+    /// Whether the guard has its flaw with these views too. Each has a name and its SQL.
+    pub(super) fn is_flawed_with(&self, views: &[(String, String)]) -> bool {
+        let definitions = parse_stored(&self.source).unwrap_or_default();
+        let mut steps = definitions.iter().flat_map(|it| &it.steps);
+        let is_open = |step: &Step| {
+            step.require.as_ref() == Some(&self.word)
+                && matches!(step.guard_flaw(views), Some(GuardFlaw::AlwaysReturnsRow))
+        };
+        matches!(self.flaw, Flaw::MisspeltColumn(_)) || steps.any(is_open)
     }
 
     pub(crate) fn warn(&self) {

@@ -34,6 +34,14 @@ impl Review {
                         warnings.push(format!("the named statement {name} {text}"));
                     }
                 }
+                let program =
+                    schema.query_strings(&format!("EXPLAIN SELECT name, source FROM {VIEW}"));
+                if program.is_ok_and(|it| {
+                    it.iter()
+                        .any(|step| step[1] == "OpenRead" || step[1] == "VOpen")
+                }) {
+                    warnings.push(format!("{VIEW} reads a table, so any token that may write can change the named statements, without any check"));
+                }
                 FlawedGuard::find(&definitions, Some(&schema), &misspelt)
             }
             // The real database may have tables that no migration creates.
@@ -46,7 +54,7 @@ impl Review {
         Ok(Self { guards, warnings })
     }
 
-    /// Returns a guard that may admit everybody, unless the database already has the same statement.
+    /// Returns a guard that may admit everybody, unless it does so in the database already.
     pub(crate) async fn new_open_guard(
         &self,
         client: &Client,
@@ -56,8 +64,14 @@ impl Review {
             return Ok(None);
         }
         let installed = Installed::read(client, uuid).await?;
-        let is_new =
-            |guard: &&FlawedGuard| guard.is_error() && !installed.has(&guard.name, &guard.source);
+        let views = client
+            .database(uuid)
+            .prepare("SELECT name, sql FROM sqlite_schema WHERE type = 'view'");
+        let views = views.all().await.context("read the views")?.rows;
+        let is_old = |guard: &FlawedGuard| {
+            installed.has(&guard.name, &guard.source) && guard.is_flawed_with(&views)
+        };
+        let is_new = |guard: &&FlawedGuard| guard.is_error() && !is_old(guard);
         Ok(self.guards.iter().find(is_new))
     }
 }

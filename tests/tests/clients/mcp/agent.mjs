@@ -99,6 +99,9 @@ await ok("migrate", { database: branch, sql: indexes + mine }, "adds the named s
 await refused("migrate", { database: branch, sql: "ALTER TABLE orders RENAME note TO text" }, "mine: no such column: note");
 const open = release("all", "VERSION 2;\n-- name: all\n-- require: not_staff\nSELECT EXISTS (SELECT 1 FROM customers WHERE id = $sub);\nSELECT * FROM orders;");
 await refused("migrate", { database: branch, sql: open }, "not_staff");
+await refused("migrate", { database: branch, sql: `${open} SAVEPOINT a; ${mine} ROLLBACK TO a;` }, "not_staff");
+const overTable = "CREATE TABLE kept AS SELECT * FROM tidemark_statements; DROP VIEW tidemark_statements; CREATE VIEW tidemark_statements AS SELECT * FROM kept";
+await ok("migrate", { database: branch, sql: overTable }, "any token that may write");
 await refused("copy_rows", { ...latin, select: "SELECT 1", write: open }, "use migrate");
 await ok("migrate", { database: branch, sql: "DROP VIEW tidemark_statements" }, "removes the named statements mine");
 await ok("difference", { database: branch, table: "ordres" }, "neither state has it");

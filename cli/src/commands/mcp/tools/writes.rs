@@ -10,7 +10,7 @@ use tidemark_client::{
 };
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
-use tidemark_protocol::sql::{head, statements};
+use tidemark_protocol::sql::{Verb, head, statements};
 
 use super::{Answer, Tools, read_only, with_differences};
 use crate::commands::db::find_database;
@@ -138,7 +138,8 @@ impl Tools {
                 .flat_map(|it| [it, ";\n"]),
         );
         // The copy of the schema has no rows, so statements about rows could fail there.
-        let changes = statements(sql).filter(|it| head(it).action().changes_schema());
+        let counts = |verb: Verb| verb.changes_schema() || verb.is_about_savepoint();
+        let changes = statements(sql).filter(|it| counts(head(it).action()));
         let changes = String::from_iter(changes.flat_map(|it| [it, ";\n"]));
         if changes.is_empty() || !(mentions_statements(&schema) || mentions_statements(&changes)) {
             return Ok(Vec::new());

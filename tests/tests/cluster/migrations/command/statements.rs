@@ -427,3 +427,36 @@ async fn release_names_the_statements_that_come_change_and_go() {
         assert!(printed.contains(changes), "{line}: {printed}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn live_statement_is_neither_broken_by_a_foreign_key_nor_opened_by_a_view() {
+    let (cluster, folder) = (
+        Cluster::start(node_program(), &[]).await,
+        tempfile::tempdir().expect("a folder"),
+    );
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create app").await;
+    let add = "-- name: add\n-- require: closed\nSELECT * FROM gate;\nINSERT INTO notes (author) VALUES ($sub);";
+    let schema = "CREATE TABLE notes (author); CREATE TABLE hours (open); CREATE VIEW gate AS SELECT open FROM hours;";
+    project
+        .add(&format!("{schema}{}", tidemark_tests::Issuer::view_of(add)))
+        .await;
+    project.ok("migrations apply app").await;
+    for (sql, said) in [
+        (
+            "DROP VIEW gate; CREATE VIEW gate AS SELECT count(*) FROM hours",
+            "may admit everybody",
+        ),
+        (
+            "ALTER TABLE notes ADD list REFERENCES lsits (id)",
+            "no such table: main.lsits",
+        ),
+    ] {
+        project.add(sql).await;
+        let printed = project.fails("migrations apply app").await;
+        assert!(printed.contains(said), "{printed}");
+    }
+}
