@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use tidemark_gateway::{GatewayConfig, TokenKeys};
+use tidemark_test_gateway::double::Double;
 use tidemark_test_gateway::server::TestRequest;
 
 use crate::Server;
@@ -140,4 +141,19 @@ async fn token_with_permissions_for_single_tables_is_refused() {
     ] {
         check(&server, claims, refusal).await;
     }
+}
+
+/// The leader may judge the token otherwise, as when the replica has not yet seen the end of a suspension.
+#[tokio::test]
+async fn request_that_a_replica_refuses_does_not_reach_the_leader() {
+    let (leader, public) = (
+        Server::leading().await,
+        BASE64_URL_SAFE_NO_PAD.encode(key().public_key()),
+    );
+    let keys = TokenKeys::parse(Path::new("key"), &public).unwrap();
+    let node = Double::following(&leader.base);
+    let replica = Server::start_with(node, |config| config.keyring.set_keys(keys)).await;
+    let got = query(&replica, r#"{"tidemark":{"write":["other"]}}"#).await;
+    assert_eq!(got.status, 403, "{}", got.text());
+    assert!(leader.node.executed().is_empty());
 }
