@@ -46,6 +46,8 @@ impl Client<'_> {
         let cursor = database.mirror.borrow().cursor();
         let since = cursor.map_or("snapshot".to_owned(), |it| it.to_string());
         let request = ApiRequest::get(&database.uuid, "changes").parameter("since", &since);
+        // A replica of 0.4.0 may begin the stream of a new copy with an empty snapshot.
+        let may_begin_empty = self.run.cluster.has_old_nodes();
         let take = async |_: &Value, text: &[u8]| {
             let applied = database.mirror.borrow_mut().apply_json(text);
             applied.map_err(|mismatch| {
@@ -55,7 +57,7 @@ impl Client<'_> {
                 )
             })?;
             let bookmark = database.mirror.borrow().bookmark();
-            match bookmark {
+            match bookmark.filter(|it| !may_begin_empty || it.claimed().seq.0 > 0) {
                 Some(bookmark) => self
                     .await_state(database, bookmark)
                     .await?
