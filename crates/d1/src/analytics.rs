@@ -10,7 +10,6 @@ mod order;
 use std::ops::RangeInclusive;
 
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use graphql_parser::query::{
@@ -24,14 +23,14 @@ use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::check_database;
-use tidemark_gateway::metrics::Route;
 use tidemark_gateway::statistics::{Hour, HourStats, Query, milliseconds};
 use tidemark_protocol::d1::malformed;
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right};
 
 use self::grouping::Grouping;
 use self::order::Order;
-use crate::api::{D1Gateway, Shared};
+use crate::api::D1Gateway;
+use crate::call::{Call, Reply};
 
 const STORAGE: &str = "d1StorageAdaptiveGroups";
 const ANALYTICS: &str = "d1AnalyticsAdaptiveGroups";
@@ -62,43 +61,39 @@ struct ListArgs {
     grouping: Grouping,
 }
 
-pub(crate) async fn graphql(gateway: Shared, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Analytics, &head);
-    let work = async {
-        let options = RequestOptions::read(&head.headers)?;
-        let body = gateway.read_body(&head, body, &options).await?;
-        let question = GraphqlRequest::parse(&body.bytes)?;
-        let fields = match fields(&question) {
-            Ok(fields) => fields,
-            Err(error) => return Ok(error_response(&error)),
-        };
-        // Each node counts only the queries that it serves. A node without the database forwards to the leader.
-        let mut names = fields.iter().map(|(_, _, args)| args.database.as_deref());
-        let only = names
-            .next()
-            .flatten()
-            .filter(|first| names.all(|name| name == Some(first)));
-        if let Some(name) =
-            only.filter(|it| gateway.directory.is_needed() && check_database(it).is_ok())
-        {
-            let (gateway, fields) = (&*gateway, &fields);
-            let work = |options| async move {
-                caller.require_id(name, &options)?;
-                report(gateway, caller, fields, &options).await
-            };
-            match gateway
-                .route(caller, only)
-                .at_copy(&head, &body.bytes, &options, work)
-                .await
-            {
-                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
-                answer => return answer,
-            }
-        }
-        report(&gateway, caller, &fields, &options).await
+pub(crate) async fn graphql(call: Call<'_>, body: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    let options = RequestOptions::read(&head.headers)?;
+    let body = gateway.read_body(head, body, &options).await?;
+    let question = GraphqlRequest::parse(&body.bytes)?;
+    let fields = match fields(&question) {
+        Ok(fields) => fields,
+        Err(error) => return Ok(error_response(&error)),
     };
-    gateway.answer(caller, &head, work).await
+    // Each node counts only the queries that it serves. A node without the database forwards to the leader.
+    let mut names = fields.iter().map(|(_, _, args)| args.database.as_deref());
+    let only = names
+        .next()
+        .flatten()
+        .filter(|first| names.all(|name| name == Some(first)));
+    if let Some(name) =
+        only.filter(|it| gateway.directory.is_needed() && check_database(it).is_ok())
+    {
+        let fields = &fields;
+        let work = |options| async move {
+            caller.require_id(name, &options)?;
+            report(gateway, caller, fields, &options).await
+        };
+        match gateway
+            .route(caller, only)
+            .at_copy(head, &body.bytes, &options, work)
+            .await
+        {
+            Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+            answer => return answer,
+        }
+    }
+    report(gateway, caller, &fields, &options).await
 }
 
 async fn report(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
+use tidemark_gateway::metrics::Route;
 use tidemark_gateway::routing::{
     Entry, Listed, delete, get, list, patch, post, put, router_of, with_fallbacks,
 };
@@ -19,6 +20,7 @@ use crate::admin::map::CellMaps;
 use crate::admin::{
     audit, copies, erasure, index_advice, load, matching, replicas, revocation, status, usage,
 };
+use crate::call::{Variables, admit};
 use crate::time_travel::{compare, search};
 use crate::transfer::{download, export, import, upload};
 use crate::transfer_state::Transfers;
@@ -80,88 +82,74 @@ macro_rules! databases {
     };
 }
 
+/// Lists routes whose requests pass [`admit`]. Each has a method, a path, a handler, and its name in metrics and traces.
+macro_rules! admitted {
+    ($($method:ident $path:expr => $handler:path, $route:ident;)*) => {
+        [$($method($path, |gateway: Shared, path: Variables, request: Request| {
+            admit(Route::$route, |call, body| Box::pin($handler(call, body)), (gateway, path, request))
+        })),*]
+    };
+}
+
 fn entries() -> Vec<Entry<D1Gateway>> {
-    vec![
-        get(databases!(""), databases::list),
-        post(databases!(""), databases::create),
-        get(databases!("/{database}"), databases::get),
-        put(databases!("/{database}"), databases::replace),
-        patch(databases!("/{database}"), databases::edit),
-        delete(databases!("/{database}"), databases::delete),
+    let admitted = admitted! {
+        get databases!("") => databases::list, List;
+        post databases!("") => databases::create, Create;
+        get databases!("/{database}") => databases::get, Get;
+        put databases!("/{database}") => databases::replace, Edit;
+        patch databases!("/{database}") => databases::edit, Edit;
+        delete databases!("/{database}") => databases::delete, Delete;
+        get databases!("/{database}/time_travel/bookmark") => time_travel::bookmark, TimeTravel;
+        post databases!("/{database}/time_travel/restore") => time_travel::restore, TimeTravel;
+        get databases!("/{database}/time_travel/preview") => time_travel::preview, TimeTravel;
+        get databases!("/{database}/time_travel/history") => time_travel::history, TimeTravel;
+        get databases!("/{database}/time_travel/search") => search::search, TimeTravel;
+        get databases!("/{database}/time_travel/compare") => compare::compare, TimeTravel;
+        post databases!("/{database}/time_travel/restore_if") => time_travel::restore_if, TimeTravel;
+        post databases!("/{database}/undelete") => time_travel::undelete, Create;
+        post databases!("/{database}/branch") => time_travel::branch, TimeTravel;
+        post databases!("/{database}/move") => moves::start, Edit;
+        get databases!("/{database}/move") => moves::status, Edit;
+        delete databases!("/{database}/move") => moves::cancel, Edit;
+        post databases!("/{database}/import") => import::import, Import;
+        post databases!("/{database}/export") => export::export, Export;
+        get "/client/v4/accounts" => accounts::accounts, Account;
+        get "/client/v4/accounts/{account}" => accounts::account, Account;
+        get "/client/v4/memberships" => accounts::memberships, Account;
+        get "/client/v4/user" => accounts::user, Account;
+        get "/client/v4/user/tokens/verify" => accounts::token, Account;
+        post "/client/v4/graphql" => analytics::graphql, Analytics;
+        get "/tidemark/v1/status" => status::status, Status;
+        get "/tidemark/v1/cluster" => status::cluster, Status;
+        get "/tidemark/v1/databases" => matching::list, List;
+        post "/tidemark/v1/databases" => from_template::create, Create;
+        put "/tidemark/v1/databases/{database}" => from_template::ensure, Create;
+        post "/tidemark/v1/databases/{database}/verify" => copies::verify, Verify;
+        post "/tidemark/v1/databases/{database}/integrity_check" => copies::check_integrity, Verify;
+        get "/tidemark/v1/databases/{database}/replicas" => copies::replicas, Status;
+        post "/tidemark/v1/databases/{database}/suggest-index" => index_advice::suggest, Analytics;
+        get "/tidemark/v1/tokens/revoked" => revocation::list, Tokens;
+        post "/tidemark/v1/tokens/revoked" => revocation::revoke, Tokens;
+        get "/tidemark/v1/audit" => audit::list, Audit;
+        get LOAD_PATH => load::measure, Analytics;
+        get USAGE_PATH => usage::report, Audit;
+        get "/tidemark/v1/erasures/{database}" => erasure::find, Delete;
+        post "/tidemark/v1/erasures/{database}" => erasure::erase, Delete;
+        post REMAINS_PATH => erasure::remove_remains, Delete;
+        get REPLICAS_PATH => replicas::list, Status;
+        delete "/tidemark/v1/replicas/{node}" => replicas::forget, Delete;
+    };
+    // These admit their requests themselves: SQL takes the shortest way, a binding has its own errors, and a link needs no token.
+    let others = [
         post(databases!("/{database}/query"), query::query),
         post(databases!("/{database}/raw"), query::raw),
         post(databases!("/{database}/script"), query::script),
-        get(
-            databases!("/{database}/time_travel/bookmark"),
-            time_travel::bookmark,
-        ),
-        post(
-            databases!("/{database}/time_travel/restore"),
-            time_travel::restore,
-        ),
-        get(
-            databases!("/{database}/time_travel/preview"),
-            time_travel::preview,
-        ),
-        get(
-            databases!("/{database}/time_travel/history"),
-            time_travel::history,
-        ),
-        get(databases!("/{database}/time_travel/search"), search::search),
-        get(
-            databases!("/{database}/time_travel/compare"),
-            compare::compare,
-        ),
-        post(
-            databases!("/{database}/time_travel/restore_if"),
-            time_travel::restore_if,
-        ),
-        post(databases!("/{database}/undelete"), time_travel::undelete),
-        post(databases!("/{database}/branch"), time_travel::branch),
-        post(databases!("/{database}/move"), moves::start),
-        get(databases!("/{database}/move"), moves::status),
-        delete(databases!("/{database}/move"), moves::cancel),
-        post(databases!("/{database}/import"), import::import),
-        post(databases!("/{database}/export"), export::export),
-        get("/client/v4/accounts", accounts::accounts),
-        get("/client/v4/accounts/{account}", accounts::account),
-        get("/client/v4/memberships", accounts::memberships),
-        get("/client/v4/user", accounts::user),
-        get("/client/v4/user/tokens/verify", accounts::token),
-        post("/client/v4/graphql", analytics::graphql),
         post("/query", binding::by_header),
         post("/execute", binding::by_header),
         post("/d1/{database}/query", binding::by_path),
         post("/d1/{database}/execute", binding::by_path),
-        get("/tidemark/v1/status", status::status),
-        get("/tidemark/v1/cluster", status::cluster),
-        get("/tidemark/v1/databases", matching::list),
-        post("/tidemark/v1/databases", from_template::create),
-        put("/tidemark/v1/databases/{database}", from_template::ensure),
-        post("/tidemark/v1/databases/{database}/verify", copies::verify),
-        post(
-            "/tidemark/v1/databases/{database}/integrity_check",
-            copies::check_integrity,
-        ),
-        get(
-            "/tidemark/v1/databases/{database}/replicas",
-            copies::replicas,
-        ),
-        post(
-            "/tidemark/v1/databases/{database}/suggest-index",
-            index_advice::suggest,
-        ),
-        get("/tidemark/v1/tokens/revoked", revocation::list),
-        post("/tidemark/v1/tokens/revoked", revocation::revoke),
-        get("/tidemark/v1/audit", audit::list),
-        get(LOAD_PATH, load::measure),
-        get(USAGE_PATH, usage::report),
-        get("/tidemark/v1/erasures/{database}", erasure::find),
-        post("/tidemark/v1/erasures/{database}", erasure::erase),
-        post(REMAINS_PATH, erasure::remove_remains),
-        get(REPLICAS_PATH, replicas::list),
-        delete("/tidemark/v1/replicas/{node}", replicas::forget),
         put("/tidemark/v1/uploads/{secret}", upload::upload),
         get("/tidemark/v1/downloads/{secret}", download::download),
-    ]
+    ];
+    Vec::from_iter(admitted.into_iter().chain(others))
 }

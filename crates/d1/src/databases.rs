@@ -4,24 +4,20 @@
 //! unreachable, a read that need not be linearizable falls back on this node's catalogue (its table of databases). A list falls back
 //! only if that catalogue covers the whole cluster.
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request};
+use axum::body::Body;
+use axum::extract::Query;
 use axum::http::Uri;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::{self, DatabasePath, NamePath, no_database};
-use tidemark_gateway::metrics::Route;
+use tidemark_gateway::http::paths::{self, no_database};
 use tidemark_gateway::placement::{choose_cell, is_cell_chosen};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{
     CreateBody, Database, DatabaseSummary, EditBody, ErrorItem, ResultInfo, invalid_property,
-    malformed,
 };
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Deleted, ListDatabases};
 use tidemark_protocol::placement::{CellId, Cells, Destination};
@@ -31,8 +27,8 @@ use tidemark_router::forwarder::Effect;
 use tracing::warn;
 
 use super::once::{RequestKind, once};
-use crate::api::{D1Gateway, Shared};
-use crate::database_call::DatabaseCall;
+use crate::api::D1Gateway;
+use crate::call::{Call, DatabaseCall, Reply};
 
 /// The code of the warning that a deletion may be irreversible.
 const NO_HISTORY_WARNING: u32 = 7910;
@@ -43,41 +39,36 @@ const MAY_LACK_WRITES: u32 = 7911;
 const PER_PAGE_DEFAULT: u64 = 1000;
 const PER_PAGE_MAX: u64 = 10_000;
 
-pub(crate) async fn create(gateway: Shared, account: NamePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Create, &head);
-    let work = async {
-        paths::account(account)?;
-        let options = RequestOptions::read(&head.headers)?;
-        let body = gateway.read_body(&head, body, &options).await?;
-        let asked = CreateBody::parse(&body.bytes)?;
-        if asked.template.is_some() {
-            let text = "send this request to POST /tidemark/v1/databases";
-            return Err(invalid_property("template", text));
-        }
-        let wanted = asked.cell;
-        let create = &asked.validate()?;
-        let mut cell = gateway.directory.own();
-        if !is_cell_chosen(&gateway, &head, &options) {
-            caller.check_name(&create.name, Right::Administer)?;
-            cell = choose_cell(&gateway, create, wanted, &options).await?;
-        }
-        let route = gateway.route_to(caller, cell);
-        let gateway = &*gateway;
-        let work = |options| async move {
-            check_own_cell(gateway, create, wanted)?;
-            caller
-                .change(Operation::Create(create.clone()), &options)
-                .await
-                .map(info_response)
-        };
-        let asked = RequestKind::Create(&create.name);
-        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
-        route
-            .at_leader(&head, &body.bytes, Effect::Writes, &options, work)
+pub(crate) async fn create(call: Call<'_>, body: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    paths::check_account(call.name()?)?;
+    let options = RequestOptions::read(&head.headers)?;
+    let body = gateway.read_body(head, body, &options).await?;
+    let asked = CreateBody::parse(&body.bytes)?;
+    if asked.template.is_some() {
+        let text = "send this request to POST /tidemark/v1/databases";
+        return Err(invalid_property("template", text));
+    }
+    let wanted = asked.cell;
+    let create = &asked.validate()?;
+    let mut cell = gateway.directory.own();
+    if !is_cell_chosen(gateway, head, &options) {
+        caller.check_name(&create.name, Right::Administer)?;
+        cell = choose_cell(gateway, create, wanted, &options).await?;
+    }
+    let route = gateway.route_to(caller, cell);
+    let work = |options| async move {
+        check_own_cell(gateway, create, wanted)?;
+        caller
+            .change(Operation::Create(create.clone()), &options)
             .await
+            .map(info_response)
     };
-    gateway.answer(caller, &head, work).await
+    let asked = RequestKind::Create(&create.name);
+    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+    route
+        .at_leader(head, &body.bytes, Effect::Writes, &options, work)
+        .await
 }
 
 /// Returns the answer that describes a database.
@@ -131,34 +122,30 @@ fn placement_error(gateway: &D1Gateway, create: &CreateDatabase, cell: CellId) -
     refusal.unwrap_or_else(|| invalid_property("cell", format!("the cluster has no cell {cell}")))
 }
 
-pub(crate) async fn delete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Delete, &head);
-    let work = async {
-        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
-        let call = &call;
-        let work = |options: RequestOptions| async move {
-            let known = caller.resolve(&call.database, &options);
-            // The database may be gone because this is a retry: a 0.2.0 leader stored a deletion's request id, but no response.
-            let gone = || {
-                call.database.parse().ok().filter(|_| {
-                    options.request.is_some() && caller.may_access_named(&[&call.database])
-                })
-            };
-            match known.or_else(gone) {
-                Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
-                None => Err(caller.missing(&call.database, &options)),
-                Some(id) => {
-                    let done: Deleted = caller.change(Operation::Delete(id), &options).await?;
-                    Ok(deleted(done.lacks_last_state))
-                }
-            }
+pub(crate) async fn delete(call: Call<'_>, body: Body) -> Reply {
+    let caller = call.caller;
+    let call = &DatabaseCall::read(call, body).await?;
+    let work = |options: RequestOptions| async move {
+        let known = caller.resolve(&call.database, &options);
+        // The database may be gone because this is a retry: a 0.2.0 leader stored a deletion's request id, but no response.
+        let gone = || {
+            call.database
+                .parse()
+                .ok()
+                .filter(|_| options.request.is_some() && caller.may_access_named(&[&call.database]))
         };
-        let asked = RequestKind::Delete(&call.database);
-        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
-        call.at_leader(Effect::Writes, work).await
+        match known.or_else(gone) {
+            Some(DatabaseId::CATALOGUE) => Err(no_database(&call.database)),
+            None => Err(caller.missing(&call.database, &options)),
+            Some(id) => {
+                let done: Deleted = caller.change(Operation::Delete(id), &options).await?;
+                Ok(deleted(done.lacks_last_state))
+            }
+        }
     };
-    gateway.answer(caller, &head, work).await
+    let asked = RequestKind::Delete(&call.database);
+    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+    call.at_leader(Effect::Writes, work).await
 }
 
 /// Builds the response to a deletion. In D1's API it has no result, so a warning goes in `messages`.
@@ -176,83 +163,67 @@ pub(super) fn deleted(lacks_last_state: bool) -> Response {
 }
 
 /// Handles `PUT`, whose body has all properties that can be changed.
-pub(crate) async fn replace(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    change(&gateway, path, request, true).await
+pub(crate) async fn replace(call: Call<'_>, body: Body) -> Reply {
+    change(call, body, true).await
 }
 
 /// Handles `PATCH`.
-pub(crate) async fn edit(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    change(&gateway, path, request, false).await
+pub(crate) async fn edit(call: Call<'_>, body: Body) -> Reply {
+    change(call, body, false).await
 }
 
-async fn change(
-    gateway: &D1Gateway,
-    path: DatabasePath,
-    request: Request,
-    whole: bool,
-) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Edit, &head);
-    let work = async {
-        let call = DatabaseCall::read(gateway, caller, path, &head, body).await?;
-        let edit = EditBody::parse(call.body())?;
-        let named = edit.clone();
-        let edit = edit.validate(whole)?;
-        let (call, named) = (&call, &named);
-        let work = |options| async move {
-            let id = call.require_id(&options)?;
-            if named.name.is_some()
-                && let Some(info) = call.info(&options).await?
-            {
-                named.check_name(&info.name)?;
-            }
-            caller
-                .change(Operation::Edit(id, edit), &options)
-                .await
-                .map(info_response)
-        };
-        let asked = RequestKind::Edit(&call.database);
-        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
-        call.at_leader(Effect::Writes, work).await
+async fn change(call: Call<'_>, body: Body, whole: bool) -> Reply {
+    let caller = call.caller;
+    let call = &DatabaseCall::read(call, body).await?;
+    let edit = EditBody::parse(call.body())?;
+    let named = &edit.clone();
+    let edit = edit.validate(whole)?;
+    let work = |options| async move {
+        let id = call.require_id(&options)?;
+        if named.name.is_some()
+            && let Some(info) = call.info(&options).await?
+        {
+            named.check_name(&info.name)?;
+        }
+        caller
+            .change(Operation::Edit(id, edit), &options)
+            .await
+            .map(info_response)
     };
-    gateway.answer(caller, &head, work).await
+    let asked = RequestKind::Edit(&call.database);
+    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+    call.at_leader(Effect::Writes, work).await
 }
 
 /// Returns one database. `fields` selects properties, as one list or as repeated parameters.
-pub(crate) async fn get(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Get, &head);
-    let work = async {
-        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
-        let call = &call;
-        let describe = |options| async move {
-            let info = call.info(&options).await?;
-            let info = info.ok_or_else(|| caller.missing(&call.database, &options))?;
-            Ok(envelope::success(
-                &select_fields(&Database::from(info), &call.head.uri),
-                None,
-            ))
-        };
-        let (body, half) = (Bytes::new(), call.options.halved()?);
-        let confirmed = |options: RequestOptions| async move {
-            let health = &call.gateway.health;
-            health.confirm_lead(options.remaining()?).await?;
-            describe(options).await
-        };
-        let asked = call
-            .route()
-            .at_leader(&head, &body, Effect::Reads, &half, confirmed);
-        match asked.await {
-            Err(failure) if failure.kind.retryable() && may_answer_locally(call) => {
-                // If the local lookup fails too, return the first error: this node's catalogue may be stale.
-                let answer = describe(call.options).await.map_err(|_| failure.clone())?;
-                warn!(%failure, "looking into this node's own catalogue");
-                Ok(answer)
-            }
-            answer => answer,
-        }
+pub(crate) async fn get(call: Call<'_>, body: Body) -> Reply {
+    let call = &DatabaseCall::read(call, body).await?;
+    let describe = |options| async move {
+        let info = call.info(&options).await?;
+        let info = info.ok_or_else(|| call.caller.missing(&call.database, &options))?;
+        Ok(envelope::success(
+            &select_fields(&Database::from(info), &call.head.uri),
+            None,
+        ))
     };
-    gateway.answer(caller, &head, work).await
+    let (body, half) = (Bytes::new(), call.options.halved()?);
+    let confirmed = |options: RequestOptions| async move {
+        let health = &call.gateway.health;
+        health.confirm_lead(options.remaining()?).await?;
+        describe(options).await
+    };
+    let asked = call
+        .route()
+        .at_leader(call.head, &body, Effect::Reads, &half, confirmed);
+    match asked.await {
+        Err(failure) if failure.kind.retryable() && may_answer_locally(call) => {
+            // If the local lookup fails too, return the first error: this node's catalogue may be stale.
+            let answer = describe(call.options).await.map_err(|_| failure.clone())?;
+            warn!(%failure, "looking into this node's own catalogue");
+            Ok(answer)
+        }
+        answer => answer,
+    }
 }
 
 /// Whether this node may answer from its own catalogue when the leader is unreachable. With several cells, a forwarded request may
@@ -283,81 +254,65 @@ fn select_fields(database: &impl Serialize, uri: &Uri) -> Value {
 
 /// The numbers are kept as text, so that an invalid one gets our own error message.
 #[derive(Deserialize)]
-pub(crate) struct ListQuery {
+struct ListQuery {
     name: Option<String>,
     page: Option<String>,
     per_page: Option<String>,
     deleted: Option<String>,
 }
 
-pub(crate) async fn list(
-    gateway: Shared,
-    account: NamePath,
-    query: Result<Query<ListQuery>, QueryRejection>,
-    request: Request,
-) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::List, &head);
-    let work = async {
-        paths::account(account)?;
-        let Query(asked) = query.map_err(|rejection| malformed(&rejection.body_text()))?;
-        let page = number("page", asked.page.as_deref(), 1, u64::MAX)?;
-        let per_page = asked.per_page.as_deref();
-        let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
-        if flag("deleted", asked.deleted.as_deref())? {
-            let part = asked.name.unwrap_or_default();
-            return list_deleted(&gateway, caller, &head, &part, (page, per_page)).await;
-        }
-        let options = RequestOptions::read(&head.headers)?;
-        let wanted = ListDatabases {
-            name: asked.name,
-            offset: (page - 1).saturating_mul(per_page),
-            limit: per_page,
-        };
-        let (gateway, head) = (&*gateway, &head);
-        let listed = &|| async {
-            let found = caller.databases(wanted.clone());
-            let found = options.within_deadline(found).await?;
-            let databases: Vec<_> = found
-                .databases
-                .into_iter()
-                .map(|info| select_fields(&DatabaseSummary::from(info), &head.uri))
-                .collect();
-            let info = ResultInfo {
-                page,
-                per_page,
-                count: databases.len() as u64,
-                total_count: found.total,
-            };
-            Ok(envelope::success(&databases, Some(&info)))
-        };
-        let confirmed = |options: RequestOptions| async move {
-            gateway.health.confirm_lead(options.remaining()?).await?;
-            listed().await
-        };
-        let (body, half) = (Bytes::new(), options.halved()?);
-        let route = gateway.route_to(caller, CellId::HOME);
-        let asked = route.at_leader(head, &body, Effect::Reads, &half, confirmed);
-        let may_be_old = options.freshness != Freshness::Linearizable;
-        match asked.await {
-            Err(failure) if may_be_old && !gateway.directory.is_needed() => {
-                warn!(%failure, "looking into this node's own catalogue");
-                listed().await
-            }
-            answer => answer,
-        }
+pub(crate) async fn list(call: Call<'_>, _: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    paths::check_account(call.name()?)?;
+    let asked: ListQuery = call.parameters()?;
+    let page = number("page", asked.page.as_deref(), 1, u64::MAX)?;
+    let per_page = asked.per_page.as_deref();
+    let per_page = number("per_page", per_page, PER_PAGE_DEFAULT, PER_PAGE_MAX)?;
+    if flag("deleted", asked.deleted.as_deref())? {
+        let part = asked.name.unwrap_or_default();
+        return list_deleted(call, &part, page, per_page).await;
+    }
+    let options = RequestOptions::read(&head.headers)?;
+    let wanted = ListDatabases {
+        name: asked.name,
+        offset: (page - 1).saturating_mul(per_page),
+        limit: per_page,
     };
-    gateway.answer(caller, &head, work).await
+    let listed = &|| async {
+        let found = caller.databases(wanted.clone());
+        let found = options.within_deadline(found).await?;
+        let databases: Vec<_> = found
+            .databases
+            .into_iter()
+            .map(|info| select_fields(&DatabaseSummary::from(info), &head.uri))
+            .collect();
+        let info = ResultInfo {
+            page,
+            per_page,
+            count: databases.len() as u64,
+            total_count: found.total,
+        };
+        Ok(envelope::success(&databases, Some(&info)))
+    };
+    let confirmed = |options: RequestOptions| async move {
+        gateway.health.confirm_lead(options.remaining()?).await?;
+        listed().await
+    };
+    let (body, half) = (Bytes::new(), options.halved()?);
+    let asked = call.at_home(&body, Effect::Reads, &half, confirmed);
+    let may_be_old = options.freshness != Freshness::Linearizable;
+    match asked.await {
+        Err(failure) if may_be_old && !gateway.directory.is_needed() => {
+            warn!(%failure, "looking into this node's own catalogue");
+            listed().await
+        }
+        answer => answer,
+    }
 }
 
 /// Lists the deleted databases whose names contain `part`. Only the leader knows them.
-async fn list_deleted(
-    gateway: &D1Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    part: &str,
-    (page, per_page): (u64, u64),
-) -> Result<Response, Failure> {
+async fn list_deleted(call: Call<'_>, part: &str, page: u64, per_page: u64) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
     if let Some(response) = gateway
         .route_to(caller, CellId::HOME)

@@ -7,7 +7,7 @@ mod admin;
 mod analytics;
 mod api;
 mod binding;
-mod database_call;
+mod call;
 mod databases;
 mod from_template;
 #[doc(hidden)]

@@ -5,21 +5,15 @@ pub(crate) mod compare;
 mod memory;
 pub(crate) mod search;
 
-use axum::extract::{Query, Request};
-use axum::http::Uri;
-use axum::http::request::Parts;
+use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::{self, DatabasePath};
-use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, probe};
 use tidemark_host::budget::Work;
-use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property, malformed};
+use tidemark_protocol::d1::{BranchBody, UndeleteBody, invalid_property};
 use tidemark_protocol::difference::RestoreChanges;
 use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery, Moment, Preview, Restored};
 use tidemark_protocol::placement::CellId;
@@ -31,8 +25,7 @@ use tidemark_router::{Access, Attempt};
 
 use super::databases::{flag, info_response, number};
 use super::once::{RequestKind, once};
-use crate::api::{D1Gateway, Shared};
-use crate::database_call::DatabaseCall;
+use crate::call::{Call, DatabaseCall, Reply};
 
 const HISTORY_LIMIT_DEFAULT: u64 = 20;
 const HISTORY_LIMIT_MAX: u64 = 1000;
@@ -61,27 +54,18 @@ struct RestoreResult {
 }
 
 /// Returns the leader's newest acknowledged state, or the state at a given moment.
-pub(crate) async fn bookmark(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let database = paths::database(path)?;
-        let asked: Parameters = query_params(&head.uri)?;
-        let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
-        match past_state(bookmark, asked.timestamp)? {
-            None => current_bookmark(&gateway, caller, &head, &database).await,
-            Some(moment) => past_bookmark(&gateway, caller, &head, &database, moment).await,
-        }
-    };
-    gateway.answer(caller, &head, work).await
+pub(crate) async fn bookmark(call: Call<'_>, _: Body) -> Reply {
+    let database = call.database()?;
+    let asked: Parameters = call.parameters()?;
+    let bookmark = asked.bookmark.filter(|_| asked.timestamp.is_none());
+    match past_state(bookmark, asked.timestamp)? {
+        None => current_bookmark(call, database).await,
+        Some(moment) => past_bookmark(call, database, moment).await,
+    }
 }
 
-async fn current_bookmark(
-    gateway: &D1Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    database: &str,
-) -> Result<Response, Failure> {
+async fn current_bookmark(call: Call<'_>, database: &str) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     let options = RequestOptions {
         read: ReadContract::FirstPrimary,
         ..RequestOptions::read(&head.headers)?
@@ -94,13 +78,8 @@ async fn current_bookmark(
     }
 }
 
-async fn past_bookmark(
-    gateway: &D1Gateway,
-    caller: &Caller<'_>,
-    head: &Parts,
-    database: &str,
-    moment: Moment,
-) -> Result<Response, Failure> {
+async fn past_bookmark(call: Call<'_>, database: &str, moment: Moment) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     let options = RequestOptions::read(&head.headers)?;
     let find = |options| async move {
         let id = caller.require_id(database, &options)?;
@@ -119,75 +98,59 @@ fn bookmark_response(bookmark: &Bookmark) -> Response {
 }
 
 /// Lists the transactions of a database, newest first.
-pub(crate) async fn history(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
-        let asked: Parameters = query_params(&head.uri)?;
-        let limit = asked.limit.as_deref();
-        let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
-        let query = HistoryQuery {
-            until: past_state(asked.bookmark, asked.timestamp)?,
-            schema_only: flag("schema", asked.schema.as_deref())?,
-            limit: limit.try_into().unwrap_or(usize::MAX),
-        };
-        let call = &call;
-        call.at_leader(Effect::Reads, |options| async move {
-            let database = call.require_id(&options)?;
-            let history = Operation::History(database, query);
-            let HistoryList { entries, .. } = caller.ask(history, &options).await?;
-            let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
-            memory.grow(entries.iter().map(HistoryEntry::memory_bytes).sum())?;
-            memory::success(entries, memory)
-        })
-        .await
+pub(crate) async fn history(call: Call<'_>, body: Body) -> Reply {
+    let call = &DatabaseCall::read_long(call, body).await?;
+    let asked: Parameters = call.parameters()?;
+    let limit = asked.limit.as_deref();
+    let limit = number("limit", limit, HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX)?;
+    let query = HistoryQuery {
+        until: past_state(asked.bookmark, asked.timestamp)?,
+        schema_only: flag("schema", asked.schema.as_deref())?,
+        limit: limit.try_into().unwrap_or(usize::MAX),
     };
-    gateway.answer(caller, &head, work).await
+    call.at_leader(Effect::Reads, |options| async move {
+        let database = call.require_id(&options)?;
+        let history = Operation::History(database, query);
+        let HistoryList { entries, .. } = call.caller.ask(history, &options).await?;
+        let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
+        memory.grow(entries.iter().map(HistoryEntry::memory_bytes).sum())?;
+        memory::success(entries, memory)
+    })
+    .await
 }
 
 /// Restores a past state of a database, as a new write.
-pub(crate) async fn restore(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    restore_with(gateway, path, request, false).await
+pub(crate) async fn restore(call: Call<'_>, body: Body) -> Reply {
+    restore_with(call, body, false).await
 }
 
 /// Restores only if nothing was written since a bookmark. It is a route of its own, because an older leader would ignore the condition.
-pub(crate) async fn restore_if(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    restore_with(gateway, path, request, true).await
+pub(crate) async fn restore_if(call: Call<'_>, body: Body) -> Reply {
+    restore_with(call, body, true).await
 }
 
-async fn restore_with(
-    gateway: Shared,
-    path: DatabasePath,
-    request: Request,
-    has_condition: bool,
-) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let mut asked: Parameters = query_params(&head.uri)?;
-        let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
-        let if_newest = match (asked.if_bookmark.take(), has_condition) {
-            (Some(text), true) => Some(
-                text.parse()
-                    .map_err(|error| invalid_property("if_bookmark", error))?,
-            ),
-            (None, false) => None,
-            (Some(_), false) => return invalid("send this request to time_travel/restore_if"),
-            (None, true) => return invalid("Required"),
-        };
-        let to = restore_target(asked)?;
-        let call = &call;
-        let work = |options| async move {
-            let restore = Operation::Restore(call.require_id(&options)?, to, if_newest);
-            caller.change(restore, &options).await.map(restored)
-        };
-        let asked = RequestKind::Restore(&call.database);
-        let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
-        call.at_leader(Effect::Writes, work).await
+async fn restore_with(call: Call<'_>, body: Body, has_condition: bool) -> Reply {
+    let caller = call.caller;
+    let call = &DatabaseCall::read_open_ended(call, body).await?;
+    let mut asked: Parameters = call.parameters()?;
+    let invalid = |text: &str| Err(invalid_property("if_bookmark", text));
+    let if_newest = match (asked.if_bookmark.take(), has_condition) {
+        (Some(text), true) => Some(
+            text.parse()
+                .map_err(|error| invalid_property("if_bookmark", error))?,
+        ),
+        (None, false) => None,
+        (Some(_), false) => return invalid("send this request to time_travel/restore_if"),
+        (None, true) => return invalid("Required"),
     };
-    gateway.answer(caller, &head, work).await
+    let to = restore_target(asked)?;
+    let work = |options| async move {
+        let restore = Operation::Restore(call.require_id(&options)?, to, if_newest);
+        caller.change(restore, &options).await.map(restored)
+    };
+    let asked = RequestKind::Restore(&call.database);
+    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
+    call.at_leader(Effect::Writes, work).await
 }
 
 pub(super) fn restored(restored: Restored) -> Response {
@@ -217,53 +180,43 @@ struct PreviewResult {
 }
 
 /// Reports what a restore would change, and changes nothing.
-pub(crate) async fn preview(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let to = restore_target(query_params(&head.uri)?)?;
-        let call = &call;
-        call.at_leader(Effect::Reads, |options| async move {
-            let database = call.require_id(&options)?;
-            let preview = Operation::Preview(database, to);
-            let preview: Preview = caller.ask(preview, &options).await?;
-            let previewed = PreviewResult {
-                bookmark: preview.past.to_string(),
-                present_bookmark: preview.present.to_string(),
-                changes: preview.changes,
-            };
-            let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
-            memory::success(previewed, memory)
-        })
-        .await
-    };
-    gateway.answer(caller, &head, work).await
+pub(crate) async fn preview(call: Call<'_>, body: Body) -> Reply {
+    let call = &DatabaseCall::read_open_ended(call, body).await?;
+    let to = restore_target(call.parameters()?)?;
+    call.at_leader(Effect::Reads, |options| async move {
+        let database = call.require_id(&options)?;
+        let preview = Operation::Preview(database, to);
+        let preview: Preview = call.caller.ask(preview, &options).await?;
+        let previewed = PreviewResult {
+            bookmark: preview.past.to_string(),
+            present_bookmark: preview.present.to_string(),
+            changes: preview.changes,
+        };
+        let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
+        memory::success(previewed, memory)
+    })
+    .await
 }
 
 /// Creates a deleted database again, with its last state.
-pub(crate) async fn undelete(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Create, &head);
-    let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
-        // Any leader can find the cell in which the database was deleted.
-        let route = match call.options.forwarded {
-            true => gateway.route(caller, None),
-            false => gateway.route_to(caller, CellId::HOME),
-        };
-        let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
-        let asked = RequestKind::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
-        let work = |options: RequestOptions| {
-            let work = undelete_here(&call, new_name.clone(), options);
-            once(caller, options.request, asked, work)
-        };
-        route
-            .at_leader(&head, call.body(), Effect::Writes, &call.options, work)
-            .await
+pub(crate) async fn undelete(call: Call<'_>, body: Body) -> Reply {
+    let (gateway, caller) = (call.gateway, call.caller);
+    let call = DatabaseCall::read_open_ended(call, body).await?;
+    let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
+    // Any leader can find the cell in which the database was deleted.
+    let route = match call.options.forwarded {
+        true => gateway.route(caller, None),
+        false => gateway.route_to(caller, CellId::HOME),
     };
-    gateway.answer(caller, &head, work).await
+    let former_name = Some(&call.database).filter(|it| it.parse::<DatabaseId>().is_err());
+    let asked = RequestKind::Undelete(new_name.as_ref().or(former_name).map(String::as_str));
+    let work = |options: RequestOptions| {
+        let work = undelete_here(&call, new_name.clone(), options);
+        once(caller, options.request, asked, work)
+    };
+    route
+        .at_leader(call.head, call.body(), Effect::Writes, &call.options, work)
+        .await
 }
 
 async fn undelete_here(
@@ -343,37 +296,25 @@ async fn check_home_is_current(
 }
 
 /// Creates a database from a present or past state of another one.
-pub(crate) async fn branch(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let asked = BranchBody::parse(call.body())?;
-        let name = &asked.name()?.to_owned();
-        let at = past_state(asked.bookmark, asked.timestamp)?;
-        let call = &call;
-        let work = |options| async move {
-            let branch = Operation::Branch(call.require_id(&options)?, at, name.clone());
-            caller.change(branch, &options).await.map(info_response)
-        };
-        let work = |options: RequestOptions| {
-            once(
-                caller,
-                options.request,
-                RequestKind::Create(name),
-                work(options),
-            )
-        };
-        call.at_leader(Effect::Writes, work).await
+pub(crate) async fn branch(call: Call<'_>, body: Body) -> Reply {
+    let caller = call.caller;
+    let call = &DatabaseCall::read_open_ended(call, body).await?;
+    let asked = BranchBody::parse(call.body())?;
+    let name = &asked.name()?.to_owned();
+    let at = past_state(asked.bookmark, asked.timestamp)?;
+    let work = |options| async move {
+        let branch = Operation::Branch(call.require_id(&options)?, at, name.clone());
+        caller.change(branch, &options).await.map(info_response)
     };
-    gateway.answer(caller, &head, work).await
-}
-
-fn query_params<P: DeserializeOwned>(uri: &Uri) -> Result<P, Failure> {
-    let query = Query::<P>::try_from_uri(uri);
-    query
-        .map(|Query(asked)| asked)
-        .map_err(|rejection| malformed(&rejection.body_text()))
+    let work = |options: RequestOptions| {
+        once(
+            caller,
+            options.request,
+            RequestKind::Create(name),
+            work(options),
+        )
+    };
+    call.at_leader(Effect::Writes, work).await
 }
 
 /// Returns the state to restore. The request must name exactly one.

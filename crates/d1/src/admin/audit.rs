@@ -1,17 +1,14 @@
 //! Lists this node's audit trail, for administrators of all databases.
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request};
-use axum::response::Response;
+use axum::body::Body;
 use serde::Deserialize;
 use tidemark_gateway::access::audit_trail::AuditFilter;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::metrics::Route;
-use tidemark_protocol::d1::{invalid_property, malformed};
+use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::{Failure, Right};
 
-use crate::api::Shared;
+use crate::call::{Call, Reply};
 use crate::databases::number;
 use crate::time_travel::moment;
 
@@ -19,7 +16,7 @@ const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1000;
 
 #[derive(Deserialize)]
-pub(crate) struct AuditParams {
+struct AuditParams {
     since: Option<String>,
     until: Option<String>,
     database: Option<String>,
@@ -27,24 +24,16 @@ pub(crate) struct AuditParams {
 }
 
 /// Lists the audit entries of requests that this node ran or refused, newest first. Never forwarded.
-pub(crate) async fn list(
-    gateway: Shared,
-    asked: Result<Query<AuditParams>, QueryRejection>,
-    request: Request,
-) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Audit, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let Query(asked) = asked.map_err(|rejection| malformed(&rejection.body_text()))?;
-        let options = RequestOptions::read(&head.headers)?;
-        let filter = asked.filter(gateway.environment.clock.unix_ms())?;
-        let entries = options
-            .within_deadline(gateway.guard.audit.query(filter))
-            .await?;
-        Ok(envelope::success(&entries, None))
-    };
-    gateway.answer(caller, &head, work).await
+pub(crate) async fn list(call: Call<'_>, _: Body) -> Reply {
+    let gateway = call.gateway;
+    call.caller.check_everywhere(Right::Administer)?;
+    let asked: AuditParams = call.parameters()?;
+    let options = RequestOptions::read(&call.head.headers)?;
+    let filter = asked.filter(gateway.environment.clock.unix_ms())?;
+    let entries = options
+        .within_deadline(gateway.guard.audit.query(filter))
+        .await?;
+    Ok(envelope::success(&entries, None))
 }
 
 impl AuditParams {

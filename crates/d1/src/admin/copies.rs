@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use axum::extract::Request;
+use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::{NamePath, check_database, variables};
-use tidemark_gateway::metrics::Route;
+use tidemark_gateway::http::paths::check_database;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::{DatabaseReplicas, Integrity, Verification};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Right};
@@ -17,7 +16,8 @@ use tidemark_router::Access;
 use tidemark_router::forwarder::Effect;
 use tokio::time::sleep;
 
-use crate::api::{D1Gateway, Shared};
+use crate::api::D1Gateway;
+use crate::call::{Call, Reply};
 
 /// The name under which the catalogue can be verified.
 const CATALOGUE: &str = "catalogue";
@@ -33,42 +33,38 @@ enum Check {
 }
 
 /// Recomputes the checksum of this node's copy of a database.
-pub(crate) async fn verify(gateway: Shared, path: NamePath, request: Request) -> Response {
-    serve(Check::Checksum, gateway, path, request).await
+pub(crate) async fn verify(call: Call<'_>, _: Body) -> Reply {
+    serve(call, Check::Checksum).await
 }
 
 /// Runs SQLite's integrity check on this node's copy of a database.
-pub(crate) async fn check_integrity(gateway: Shared, path: NamePath, request: Request) -> Response {
-    serve(Check::Integrity, gateway, path, request).await
+pub(crate) async fn check_integrity(call: Call<'_>, _: Body) -> Reply {
+    serve(call, Check::Integrity).await
 }
 
 /// Checks this node's copy of a database. A node without a copy forwards the request to the leader.
-async fn serve(check: Check, gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Verify, &head);
-    let work = async {
-        let name = variables(path)?;
-        let options = RequestOptions::read(&head.headers)?;
-        if name == CATALOGUE {
-            return verify_copy(check, caller, DatabaseId::CATALOGUE, &options).await;
+async fn serve(call: Call<'_>, check: Check) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    let name = call.name()?;
+    let options = RequestOptions::read(&head.headers)?;
+    if name == CATALOGUE {
+        return verify_copy(check, caller, DatabaseId::CATALOGUE, &options).await;
+    }
+    check_database(name)?;
+    // `tidemark verify` may also pass the name of a data folder: a database's local id, or the registry's id.
+    if gateway.directory.has_cells()
+        && let Ok(id) = name.parse()
+        && caller.rights(id).has(Right::Administer)
+    {
+        match verify_copy(check, caller, id, &options).await {
+            Err(failure) if failure.kind == FailureKind::NoDatabase => {}
+            Err(_) if gateway.health.is_replica() && gateway.names.name(id).is_some() => {}
+            answer => return answer,
         }
-        check_database(&name)?;
-        // `tidemark verify` may also pass the name of a data folder: a database's local id, or the registry's id.
-        if gateway.directory.has_cells()
-            && let Ok(id) = name.parse()
-            && caller.rights(id).has(Right::Administer)
-        {
-            match verify_copy(check, caller, id, &options).await {
-                Err(failure) if failure.kind == FailureKind::NoDatabase => {}
-                Err(_) if gateway.health.is_replica() && gateway.names.name(id).is_some() => {}
-                answer => return answer,
-            }
-        }
-        let route = gateway.route(caller, Some(&name));
-        let verify = |options| verify_here(check, &gateway, caller, &name, options);
-        route.at_copy(&head, &Bytes::new(), &options, verify).await
-    };
-    gateway.answer(caller, &head, work).await
+    }
+    let route = gateway.route(caller, Some(name));
+    let verify = |options| verify_here(check, gateway, caller, name, options);
+    route.at_copy(head, &Bytes::new(), &options, verify).await
 }
 
 async fn verify_here(
@@ -116,26 +112,20 @@ async fn verify_copy(
 }
 
 /// Reports how far each replica has applied a database, as the leader sees it.
-pub(crate) async fn replicas(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Status, &head);
-    let work = async {
-        let name = variables(path)?;
-        check_database(&name)?;
-        let options = RequestOptions::read(&head.headers)?;
-        let name = &name;
-        let report = |options| async move {
-            let replicas = Operation::Replicas(caller.require_id(name, &options)?);
-            let replicas = caller.ask::<DatabaseReplicas>(replicas, &options);
-            Ok(envelope::success(
-                &options.within_deadline(replicas).await?,
-                None,
-            ))
-        };
-        let (route, body) = (gateway.route(caller, Some(name)), Bytes::new());
-        route
-            .at_leader(&head, &body, Effect::Reads, &options, report)
-            .await
+pub(crate) async fn replicas(call: Call<'_>, _: Body) -> Reply {
+    let (caller, head) = (call.caller, call.head);
+    let name = call.database()?;
+    let options = RequestOptions::read(&head.headers)?;
+    let report = |options| async move {
+        let replicas = Operation::Replicas(caller.require_id(name, &options)?);
+        let replicas = caller.ask::<DatabaseReplicas>(replicas, &options);
+        Ok(envelope::success(
+            &options.within_deadline(replicas).await?,
+            None,
+        ))
     };
-    gateway.answer(caller, &head, work).await
+    let (route, body) = (call.gateway.route(caller, Some(name)), Bytes::new());
+    route
+        .at_leader(head, &body, Effect::Reads, &options, report)
+        .await
 }

@@ -1,97 +1,75 @@
 //! Erases databases, and reports what is left of them.
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::body::Body;
 use bytes::Bytes;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::{self, NamePath};
-use tidemark_gateway::metrics::Route;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::d1::{invalid_property, parsed};
 use tidemark_protocol::erasure::{EraseBody, Erasure, Remains};
-use tidemark_protocol::{CellId, DatabaseId, Operation, Right};
+use tidemark_protocol::{DatabaseId, Operation, Right};
 use tidemark_router::forwarder::Effect;
 
-use crate::api::{D1Gateway, Shared};
+use crate::api::D1Gateway;
+use crate::call::{Call, Reply};
 
 /// Reports whether a database is erased, and which branches it has.
-pub(crate) async fn find(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Delete, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let (database, options) = (
-            &paths::variables(path)?,
-            RequestOptions::read(&head.headers)?,
-        );
-        paths::check_database(database)?;
-        let find = |options| async move {
-            let erasure: Erasure = caller
-                .ask(Operation::FindErasure(database.clone()), &options)
-                .await?;
-            Ok(envelope::success(&erasure, None))
-        };
-        let home = gateway.route_to(caller, CellId::HOME);
-        home.at_leader(&head, &Bytes::new(), Effect::Reads, &options, find)
-            .await
+pub(crate) async fn find(call: Call<'_>, _: Body) -> Reply {
+    let caller = call.caller;
+    caller.check_everywhere(Right::Administer)?;
+    let options = RequestOptions::read(&call.head.headers)?;
+    let database = call.database()?;
+    let find = |options| async move {
+        let erasure: Erasure = caller
+            .ask(Operation::FindErasure(database.to_owned()), &options)
+            .await?;
+        Ok(envelope::success(&erasure, None))
     };
-    gateway.answer(caller, &head, work).await
+    call.at_home(&Bytes::new(), Effect::Reads, &options, find)
+        .await
 }
 
 /// Erases a database. A retry completes an interrupted erasure, so no request id is needed.
-pub(crate) async fn erase(gateway: Shared, path: NamePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Delete, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let database: String = paths::variables(path)?;
-        paths::check_database(&database)?;
-        let uuid: DatabaseId = database.parse().map_err(|_| {
-            let reason = "an erasure takes a UUID, because a name may pass to another database: GET this path to find it";
-            invalid_property("database", reason)
-        })?;
-        let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
-        let body = gateway.read_body(&head, body, &options).await?;
-        let asked: EraseBody = match body.bytes.trim_ascii() {
-            [] => EraseBody::default(),
-            json => parsed(json)?,
-        };
-        let gateway = &*gateway;
-        let erase = |options| async move {
-            let erasure: Erasure = caller
-                .change(Operation::Erase(uuid, asked.branches), &options)
-                .await?;
-            remove_files(gateway, &erasure);
-            Ok(envelope::success(&erasure, None))
-        };
-        let home = gateway.route_to(caller, CellId::HOME);
-        home.at_leader(&head, &body.bytes, Effect::Writes, &options, erase)
-            .await
+pub(crate) async fn erase(call: Call<'_>, body: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    caller.check_everywhere(Right::Administer)?;
+    let uuid: DatabaseId = call.database()?.parse().map_err(|_| {
+        let reason = "an erasure takes a UUID, because a name may pass to another database: GET this path to find it";
+        invalid_property("database", reason)
+    })?;
+    let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+    let body = gateway.read_body(head, body, &options).await?;
+    let asked: EraseBody = match body.bytes.trim_ascii() {
+        [] => EraseBody::default(),
+        json => parsed(json)?,
     };
-    gateway.answer(caller, &head, work).await
+    let erase = |options| async move {
+        let erasure: Erasure = caller
+            .change(Operation::Erase(uuid, asked.branches), &options)
+            .await?;
+        remove_files(gateway, &erasure);
+        Ok(envelope::success(&erasure, None))
+    };
+    call.at_home(&body.bytes, Effect::Writes, &options, erase)
+        .await
 }
 
 /// Removes this node's leftover data of erased databases, and reports what remains. The request is never forwarded.
-pub(crate) async fn remove_remains(gateway: Shared, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Delete, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let options = RequestOptions::read(&head.headers)?;
-        let body = gateway.read_body(&head, body, &options).await?;
-        let erasure: Erasure = parsed(&body.bytes)?;
-        if !erasure.is_erased {
-            return Err(invalid_property("is_erased", "erase the database first"));
-        }
-        remove_files(&gateway, &erasure);
-        let mut remains: Remains = caller
-            .ask(Operation::RemoveRemains(erasure), &options)
-            .await?;
-        remains.node = gateway.node.to_string();
-        Ok(envelope::success(&remains, None))
-    };
-    gateway.answer(caller, &head, work).await
+pub(crate) async fn remove_remains(call: Call<'_>, body: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    caller.check_everywhere(Right::Administer)?;
+    let options = RequestOptions::read(&head.headers)?;
+    let body = gateway.read_body(head, body, &options).await?;
+    let erasure: Erasure = parsed(&body.bytes)?;
+    if !erasure.is_erased {
+        return Err(invalid_property("is_erased", "erase the database first"));
+    }
+    remove_files(gateway, &erasure);
+    let mut remains: Remains = caller
+        .ask(Operation::RemoveRemains(erasure), &options)
+        .await?;
+    remains.node = gateway.node.to_string();
+    Ok(envelope::success(&remains, None))
 }
 
 /// Removes this node's uploads and finished exports of erased databases, without waiting for their links to expire.

@@ -3,20 +3,19 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::body::Body;
 use serde::Deserialize;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::parse_query;
-use tidemark_gateway::metrics::Route;
 use tidemark_host::budget::Holder;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::load::{DatabaseLoad, LoadOrder, LoadReport};
 use tidemark_protocol::{DatabaseId, Failure, Right};
 use tokio::time::{Instant, sleep};
 
-use crate::api::{D1Gateway, Shared};
+use crate::api::D1Gateway;
+use crate::call::{Call, Reply};
 use crate::databases::number;
 
 const SECONDS_DEFAULT: u64 = 2;
@@ -33,28 +32,24 @@ struct LoadParams {
 }
 
 /// Measures the load for the requested time, then responds. The request is never forwarded.
-pub(crate) async fn measure(gateway: Shared, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Analytics, &head);
-    let work = async {
-        caller.check_everywhere(Right::Administer)?;
-        let asked: LoadParams = parse_query(head.uri.query().unwrap_or_default())?;
-        let seconds = number(
-            "seconds",
-            asked.seconds.as_deref(),
-            SECONDS_DEFAULT,
-            SECONDS_MAX,
-        )?;
-        let limit = number("limit", asked.limit.as_deref(), LIMIT_DEFAULT, LIMIT_MAX)?;
-        let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
-        let report = report(&gateway, Duration::from_secs(seconds));
-        let mut report = options.within_deadline(report).await?;
-        let databases = &mut report.databases;
-        databases.sort_by_key(|it| Reverse(it.load.rank(asked.order)));
-        databases.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-        Ok(envelope::success(&report, None))
-    };
-    gateway.answer(caller, &head, work).await
+pub(crate) async fn measure(call: Call<'_>, _: Body) -> Reply {
+    let head = call.head;
+    call.caller.check_everywhere(Right::Administer)?;
+    let asked: LoadParams = parse_query(head.uri.query().unwrap_or_default())?;
+    let seconds = number(
+        "seconds",
+        asked.seconds.as_deref(),
+        SECONDS_DEFAULT,
+        SECONDS_MAX,
+    )?;
+    let limit = number("limit", asked.limit.as_deref(), LIMIT_DEFAULT, LIMIT_MAX)?;
+    let options = RequestOptions::read_within(DEADLINE_MAX, &head.headers)?;
+    let report = report(call.gateway, Duration::from_secs(seconds));
+    let mut report = options.within_deadline(report).await?;
+    let databases = &mut report.databases;
+    databases.sort_by_key(|it| Reverse(it.load.rank(asked.order)));
+    databases.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+    Ok(envelope::success(&report, None))
 }
 
 /// Measures the load of each database for `time`. Omits internal databases, and any that left the node meanwhile.

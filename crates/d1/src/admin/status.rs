@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Query, Request};
-use axum::response::Response;
+use axum::body::Body;
+use axum::extract::Query;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::metrics::Route;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, Reads, Region, Right};
 
 use super::map::put_neighbours_first;
-use crate::api::Shared;
+use crate::api::D1Gateway;
+use crate::call::{Call, Reply};
 
 /// Adds fields to [`NodeStatus`]. Adding them there would break client code that lists all of its fields.
 #[derive(Serialize)]
@@ -48,36 +48,32 @@ struct MapQuery {
 }
 
 /// Returns this node's status. The request is never forwarded.
-pub(crate) async fn status(gateway: Shared, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    let caller = &gateway.caller(Route::Status, &head);
-    let work = async {
-        let options = RequestOptions::read(&head.headers)?;
-        let mut reads = None;
-        if let Ok(Query(query)) = Query::<StatusQuery>::try_from_uri(&head.uri) {
-            reads = Some(applied_reads(&gateway, caller, &query)?);
-        }
-        let status = async {
-            Ok(match reads {
-                Some(_) => gateway.health.summary().await,
-                None => caller.status().await,
-            })
-        };
-        let status = Status {
-            status: options.within_deadline(status).await?,
-            refused: gateway.health.refused(),
-            cell_id: gateway.directory.cells().map(|cells| cells.own),
-            parent: gateway.health.parent(),
-            reads,
-        };
-        Ok(envelope::success(&status, None))
+pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
+    let options = RequestOptions::read(&head.headers)?;
+    let mut reads = None;
+    if let Ok(Query(query)) = Query::<StatusQuery>::try_from_uri(&head.uri) {
+        reads = Some(applied_reads(gateway, caller, &query)?);
+    }
+    let status = async {
+        Ok(match reads {
+            Some(_) => gateway.health.summary().await,
+            None => caller.status().await,
+        })
     };
-    gateway.answer(caller, &head, work).await
+    let status = Status {
+        status: options.within_deadline(status).await?,
+        refused: gateway.health.refused(),
+        cell_id: gateway.directory.cells().map(|cells| cells.own),
+        parent: gateway.health.parent(),
+        reads,
+    };
+    Ok(envelope::success(&status, None))
 }
 
 /// Returns the setting `reads` that this node applies to a database, or `None` if it forwards all reads of it.
 fn applied_reads(
-    gateway: &Shared,
+    gateway: &D1Gateway,
     caller: &Caller<'_>,
     query: &StatusQuery,
 ) -> Result<Option<Reads>, Failure> {
@@ -95,43 +91,39 @@ fn applied_reads(
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.
-pub(crate) async fn cluster(gateway: Shared, request: Request) -> Response {
-    let (head, _) = request.into_parts();
+pub(crate) async fn cluster(call: Call<'_>, _: Body) -> Reply {
+    let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     let query = Query::<MapQuery>::try_from_uri(&head.uri);
     let near = query.map_or_else(|_| gateway.region.clone(), |query| query.0.near);
     // Pass on the client's region, so that the leader sorts the map for it.
     let uri = format!("{CLUSTER_PATH}?near={near}").parse();
     let mut forwarded = head.clone();
     forwarded.uri = uri.expect("the name of a region needs no escaping");
-    let caller = &gateway.caller(Route::Status, &head);
-    let work = async {
-        let options = RequestOptions::read(&head.headers)?;
-        // Try the leader first. If that fails for any reason, build the map from this node's own state.
-        if !options.forwarded
-            && let Ok(Some(response)) = gateway
-                .route(caller, None)
-                .forward_read(&forwarded, &options)
-                .await
-            && response.status().is_success()
-        {
-            return Ok(response);
+    let options = RequestOptions::read(&head.headers)?;
+    // Try the leader first. If that fails for any reason, build the map from this node's own state.
+    if !options.forwarded
+        && let Ok(Some(response)) = gateway
+            .route(caller, None)
+            .forward_read(&forwarded, &options)
+            .await
+        && response.status().is_success()
+    {
+        return Ok(response);
+    }
+    let map = async { Ok(caller.map(gateway.url.as_deref()).await) };
+    let mut map = options.within_deadline(map).await?;
+    if let Some(cells) = gateway.directory.cells() {
+        let ask = |cell, deadline| {
+            let directory = Arc::clone(&gateway.directory);
+            async move { directory.get(cell, CELL_MAP_PATH, deadline).await }
+        };
+        let left = options.deadline.remaining();
+        let commits = gateway.maps.join(&mut map, &cells, left, ask).await;
+        // The other cells' counts cover all their databases, so add them only if the caller may see all.
+        if caller.sees_all() {
+            map.commits += commits;
         }
-        let map = async { Ok(caller.map(gateway.url.as_deref()).await) };
-        let mut map = options.within_deadline(map).await?;
-        if let Some(cells) = gateway.directory.cells() {
-            let ask = |cell, deadline| {
-                let directory = Arc::clone(&gateway.directory);
-                async move { directory.get(cell, CELL_MAP_PATH, deadline).await }
-            };
-            let left = options.deadline.remaining();
-            let commits = gateway.maps.join(&mut map, &cells, left, ask).await;
-            // The other cells' counts cover all their databases, so add them only if the caller may see all.
-            if caller.sees_all() {
-                map.commits += commits;
-            }
-        }
-        put_neighbours_first(&mut map, &near);
-        Ok(envelope::success(&map, None))
-    };
-    gateway.answer(caller, &head, work).await
+    }
+    put_neighbours_first(&mut map, &near);
+    Ok(envelope::success(&map, None))
 }

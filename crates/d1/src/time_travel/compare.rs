@@ -1,20 +1,16 @@
 //! The route that compares two states of a database, or a database with another one in its cell.
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::body::Body;
 use serde::Deserialize;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::DatabasePath;
-use tidemark_gateway::metrics::Route;
 use tidemark_host::budget::Work;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::difference::{CompareQuery, Comparison, LISTED_ROWS_MAX};
 use tidemark_protocol::{DatabaseId, Failure, Operation};
 use tidemark_router::forwarder::Effect;
 
-use super::{count, memory, moment, query_params};
-use crate::api::Shared;
-use crate::database_call::DatabaseCall;
+use super::{count, memory, moment};
+use crate::call::{Call, DatabaseCall, Reply};
 
 #[derive(Deserialize)]
 struct Parameters {
@@ -25,30 +21,25 @@ struct Parameters {
     rows: Option<String>,
 }
 
-pub(crate) async fn compare(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = &DatabaseCall::read_open_ended(&gateway, caller, path, &head, body).await?;
-        let asked: Parameters = query_params(&head.uri)?;
-        let query = &CompareQuery {
-            from_database: asked.from_database,
-            from: asked.from.map(|it| moment("from", &it)).transpose()?,
-            to: asked.to.map(|it| moment("to", &it)).transpose()?,
-            table: asked.table,
-            rows: count("rows", asked.rows.as_deref(), LISTED_ROWS_MAX)?,
-        };
-        call.at_leader(Effect::Reads, |options| async move {
-            let database = call.require_id(&options)?;
-            let other = find_other(call, query, &options).await?.unwrap_or(database);
-            let compare = Operation::Compare(database, other, query.clone());
-            let comparison: Comparison = caller.ask(compare, &options).await?;
-            let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
-            memory::success(comparison, memory)
-        })
-        .await
+pub(crate) async fn compare(call: Call<'_>, body: Body) -> Reply {
+    let call = &DatabaseCall::read_open_ended(call, body).await?;
+    let asked: Parameters = call.parameters()?;
+    let query = &CompareQuery {
+        from_database: asked.from_database,
+        from: asked.from.map(|it| moment("from", &it)).transpose()?,
+        to: asked.to.map(|it| moment("to", &it)).transpose()?,
+        table: asked.table,
+        rows: count("rows", asked.rows.as_deref(), LISTED_ROWS_MAX)?,
     };
-    gateway.answer(caller, &head, work).await
+    call.at_leader(Effect::Reads, |options| async move {
+        let database = call.require_id(&options)?;
+        let other = find_other(call, query, &options).await?.unwrap_or(database);
+        let compare = Operation::Compare(database, other, query.clone());
+        let comparison: Comparison = call.caller.ask(compare, &options).await?;
+        let memory = memory::for_answer(call.gateway, database, Work::COMPARISON);
+        memory::success(comparison, memory)
+    })
+    .await
 }
 
 /// Returns the database that has the first state, or `None` for the one in the path.

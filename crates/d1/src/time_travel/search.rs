@@ -6,12 +6,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::body::Body;
 use serde::Deserialize;
 use tidemark_gateway::http::options::RequestOptions;
-use tidemark_gateway::http::paths::DatabasePath;
-use tidemark_gateway::metrics::Route;
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Work, WorkingMemory};
 use tidemark_protocol::d1::invalid_property;
@@ -23,9 +20,8 @@ use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position};
 use tidemark_router::forwarder::Effect;
 
-use super::{HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX, count, memory, moment, query_params};
-use crate::api::Shared;
-use crate::database_call::DatabaseCall;
+use super::{HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX, count, memory, moment};
+use crate::call::{Call, DatabaseCall, Reply};
 use crate::databases::number;
 
 /// The transactions that a request with a filter examines, unless it says otherwise.
@@ -47,29 +43,24 @@ struct Parameters {
     search: Option<String>,
 }
 
-pub(crate) async fn search(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::TimeTravel, &head);
-    let work = async {
-        let call = &DatabaseCall::read_long(&gateway, caller, path, &head, body).await?;
-        let search = &parse(query_params(&head.uri)?)?;
-        call.at_leader(Effect::Reads, |options| async move {
-            let database = call.require_id(&options)?;
-            let mut search = search.clone();
-            loop {
-                let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
-                match find(call, database, &search, &options, &mut memory).await {
-                    // Examine fewer transactions if the node cannot hold so many. The client may continue with the others.
-                    Err(failure) if failure.kind == FailureKind::TooLarge && search.search > 1 => {
-                        search.search = search.search.div_ceil(16);
-                    }
-                    found => return memory::success(found?, memory),
+pub(crate) async fn search(call: Call<'_>, body: Body) -> Reply {
+    let call = &DatabaseCall::read_long(call, body).await?;
+    let search = &parse(call.parameters()?)?;
+    call.at_leader(Effect::Reads, |options| async move {
+        let database = call.require_id(&options)?;
+        let mut search = search.clone();
+        loop {
+            let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
+            match find(call, database, &search, &options, &mut memory).await {
+                // Examine fewer transactions if the node cannot hold so many. The client may continue with the others.
+                Err(failure) if failure.kind == FailureKind::TooLarge && search.search > 1 => {
+                    search.search = search.search.div_ceil(16);
                 }
+                found => return memory::success(found?, memory),
             }
-        })
-        .await
-    };
-    gateway.answer(caller, &head, work).await
+        }
+    })
+    .await
 }
 
 fn parse(asked: Parameters) -> Result<HistorySearch, Failure> {

@@ -7,14 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::response::Response;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
-use tidemark_gateway::http::paths::DatabasePath;
-use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::ProbeOutcome;
 use tidemark_gateway::transfer::spool::{SpoolError, SpoolFile, SpoolWriter};
 use tidemark_host::budget::Reservation;
@@ -34,8 +30,8 @@ use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_export;
 use super::{JOB_TIMEOUT, moved, spawn_job};
-use crate::api::{D1Gateway, Shared};
-use crate::database_call::DatabaseCall;
+use crate::api::D1Gateway;
+use crate::call::{Call, DatabaseCall, Reply};
 use crate::transfer_state::jobs::{Busy, JobId, JobStatus};
 use crate::transfer_state::links::Download;
 use crate::transfer_state::{ExportFile, JobsOf, Secret};
@@ -149,62 +145,58 @@ impl Action {
     }
 }
 
-pub(crate) async fn export(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Export, &head);
-    let work = async {
-        let mut call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
-        let action = Action::parse(call.body())?;
-        let mut past = None;
-        if let Freshness::At(moment) = call.options.freshness {
-            caller.check_freshness(call.options.freshness)?;
-            // The export job rebuilds the past state. The request itself only has to reach the leader.
-            (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
-        }
-        let (link, cell) = (
-            LinkBase::from_headers(&head.headers)?,
-            gateway.directory.own(),
-        );
-        let show = |status: Option<JobStatus<ExportFile>>| {
-            // Any reader of the database may poll any of its exports, so check history access again before returning the link.
-            if let Some(JobStatus {
-                end: Some(Ok(file)),
-                ..
-            }) = &status
-                && file.is_past
-                && let Err(failure) = caller.check_history("the export of a past state")
-            {
-                return envelope::failure(&failure);
-            }
-            report::status(Kind::Export, status.map(|it| with_link(it, &link, cell)))
-        };
-        if let Action::Poll { at } = &action
-            && gateway.directory.has_cells()
+pub(crate) async fn export(call: Call<'_>, body: axum::body::Body) -> Reply {
+    let (gateway, caller) = (call.gateway, call.caller);
+    let mut call = DatabaseCall::read(call, body).await?;
+    let action = Action::parse(call.body())?;
+    let mut past = None;
+    if let Freshness::At(moment) = call.options.freshness {
+        caller.check_freshness(call.options.freshness)?;
+        // The export job rebuilds the past state. The request itself only has to reach the leader.
+        (past, call.options.freshness) = (Some(moment), Freshness::Linearizable);
+    }
+    let (link, cell) = (
+        LinkBase::from_headers(&call.head.headers)?,
+        gateway.directory.own(),
+    );
+    let show = |status: Option<JobStatus<ExportFile>>| {
+        // Any reader of the database may poll any of its exports, so check history access again before returning the link.
+        if let Some(JobStatus {
+            end: Some(Ok(file)),
+            ..
+        }) = &status
+            && file.is_past
+            && let Err(failure) = caller.check_history("the export of a past state")
         {
-            return moved::poll(&call, EXPORTS, at, show).await;
+            return envelope::failure(&failure);
         }
-        let (database, at) = match route_export(&call, action.effect()).await? {
-            ProbeOutcome::Forwarded(response) => return Ok(response),
-            ProbeOutcome::Here(database, at) => (database, at),
-        };
-        let job = match action {
-            Action::Begin(options, output) => {
-                let title = title(call.database.clone(), &output);
-                let content = Content { options, past };
-                match begin(&gateway, caller, database, content, output, title, at)? {
-                    Ok(job) => Some(job),
-                    Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
-                }
-            }
-            Action::Poll { at } => {
-                let state = gateway.transfers.state.lock();
-                state.exports.named(database, &at, BootInstant::now())
-            }
-        };
-        let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
-        Ok(show(status))
+        report::status(Kind::Export, status.map(|it| with_link(it, &link, cell)))
     };
-    gateway.answer(caller, &head, work).await
+    if let Action::Poll { at } = &action
+        && gateway.directory.has_cells()
+    {
+        return moved::poll(&call, EXPORTS, at, show).await;
+    }
+    let (database, at) = match route_export(&call, action.effect()).await? {
+        ProbeOutcome::Forwarded(response) => return Ok(response),
+        ProbeOutcome::Here(database, at) => (database, at),
+    };
+    let job = match action {
+        Action::Begin(options, output) => {
+            let title = title(call.database.clone(), &output);
+            let content = Content { options, past };
+            match begin(gateway, caller, database, content, output, title, at)? {
+                Ok(job) => Some(job),
+                Err(Busy) => return Ok(report::refusal(Kind::Export, BUSY)),
+            }
+        }
+        Action::Poll { at } => {
+            let state = gateway.transfers.state.lock();
+            state.exports.named(database, &at, BootInstant::now())
+        }
+    };
+    let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
+    Ok(show(status))
 }
 
 fn begin(

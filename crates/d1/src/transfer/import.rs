@@ -12,14 +12,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
-use tidemark_gateway::http::paths::DatabasePath;
-use tidemark_gateway::metrics::Route;
 use tidemark_gateway::sql_request::{ProbeOutcome, reused_request_id};
 use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_host::{BootInstant, Deadline, spawn_blocking};
@@ -36,8 +33,8 @@ use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_to_leader;
 use super::{JOB_TIMEOUT, encoding, file_name, moved, spawn_job, truncation};
-use crate::api::{D1Gateway, Shared};
-use crate::database_call::DatabaseCall;
+use crate::api::D1Gateway;
+use crate::call::{Call, DatabaseCall, Reply};
 use crate::transfer_state::jobs::{JobId, Stage};
 use crate::transfer_state::links::{Upload, UploadLink};
 use crate::transfer_state::{Etag, Imported, JobsOf, Secret};
@@ -122,62 +119,58 @@ struct UploadOffer {
     messages: [&'static str; 0],
 }
 
-pub(crate) async fn import(gateway: Shared, path: DatabasePath, request: Request) -> Response {
-    let (head, body) = request.into_parts();
-    let caller = &gateway.caller(Route::Import, &head);
-    let work = async {
-        let call = DatabaseCall::read(&gateway, caller, path, &head, body).await?;
-        let (action, source) = Action::parse(call.body())?;
-        if let Action::Poll { at } = &action
-            && gateway.directory.has_cells()
-        {
-            return moved::poll(&call, IMPORTS, at, |status| {
-                report::status(Kind::Import, status)
-            })
-            .await;
+pub(crate) async fn import(call: Call<'_>, body: axum::body::Body) -> Reply {
+    let gateway = call.gateway;
+    let call = DatabaseCall::read(call, body).await?;
+    let (action, source) = Action::parse(call.body())?;
+    if let Action::Poll { at } = &action
+        && gateway.directory.has_cells()
+    {
+        return moved::poll(&call, IMPORTS, at, |status| {
+            report::status(Kind::Import, status)
+        })
+        .await;
+    }
+    if !matches!(action, Action::Poll { .. }) {
+        call.caller.check_may_change()?;
+    }
+    let (database, at) = match route_to_leader(&call, action.effect()).await? {
+        ProbeOutcome::Forwarded(response) => return Ok(response),
+        ProbeOutcome::Here(database, at) => (database, at),
+    };
+    let job = match action {
+        Action::Poll { at } => {
+            let state = gateway.transfers.state.lock();
+            state.imports.named(database, &at, BootInstant::now())
         }
-        if !matches!(action, Action::Poll { .. }) {
-            caller.check_may_change()?;
+        Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
+            return Ok(missing_file(&filename, ""));
         }
-        let (database, at) = match route_to_leader(&call, action.effect()).await? {
-            ProbeOutcome::Forwarded(response) => return Ok(response),
-            ProbeOutcome::Here(database, at) => (database, at),
-        };
-        let job = match action {
-            Action::Poll { at } => {
-                let state = gateway.transfers.state.lock();
-                state.imports.named(database, &at, BootInstant::now())
-            }
-            Action::Ingest { etag, filename } if filename != file_name(database, etag) => {
-                return Ok(missing_file(&filename, ""));
-            }
-            Action::Init(etag) | Action::Ingest { etag, .. } => {
-                let phase = if matches!(action, Action::Init(_)) {
-                    Phase::Init
-                } else {
-                    Phase::Ingest
-                };
-                match begin(&gateway, &call, database, etag, source, phase, at)? {
-                    StartOutcome::Job(job) => Some(job),
-                    StartOutcome::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
-                    StartOutcome::NoFile if phase == Phase::Init => {
-                        let link = LinkBase::from_headers(&head.headers)?;
-                        return offer_upload(&gateway, &link, database, etag);
-                    }
-                    StartOutcome::NoFile => {
-                        let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
-                        return Ok(missing_file(
-                            &file_name(database, etag),
-                            advice.unwrap_or(""),
-                        ));
-                    }
+        Action::Init(etag) | Action::Ingest { etag, .. } => {
+            let phase = if matches!(action, Action::Init(_)) {
+                Phase::Init
+            } else {
+                Phase::Ingest
+            };
+            match begin(gateway, &call, database, etag, source, phase, at)? {
+                StartOutcome::Job(job) => Some(job),
+                StartOutcome::Busy => return Ok(report::refusal(Kind::Import, BUSY)),
+                StartOutcome::NoFile if phase == Phase::Init => {
+                    let link = LinkBase::from_headers(&call.head.headers)?;
+                    return offer_upload(gateway, &link, database, etag);
+                }
+                StartOutcome::NoFile => {
+                    let advice = gateway.directory.has_cells().then_some(UPLOAD_LOST);
+                    return Ok(missing_file(
+                        &file_name(database, etag),
+                        advice.unwrap_or(""),
+                    ));
                 }
             }
-        };
-        let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
-        Ok(report::status(Kind::Import, status))
+        }
     };
-    gateway.answer(caller, &head, work).await
+    let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
+    Ok(report::status(Kind::Import, status))
 }
 
 /// The action that asks to run a file.

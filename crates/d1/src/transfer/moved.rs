@@ -17,7 +17,7 @@ use tidemark_protocol::Failure;
 use tidemark_router::forwarder::Effect;
 
 use super::routing::route_export;
-use crate::database_call::DatabaseCall;
+use crate::call::DatabaseCall;
 use crate::transfer_state::JobsOf;
 use crate::transfer_state::jobs::JobStatus;
 

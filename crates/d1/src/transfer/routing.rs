@@ -9,7 +9,7 @@ use tidemark_protocol::lease::NOT_UNDER_LEASE;
 use tidemark_protocol::{Failure, Freshness, OnMiss, ReadContract};
 use tidemark_router::forwarder::Effect;
 
-use crate::database_call::DatabaseCall;
+use crate::call::DatabaseCall;
 
 /// Forwards the request unless this node leads.
 pub(super) async fn route_to_leader(

@@ -44,13 +44,6 @@ pub(crate) fn has_priority(path: &str) -> bool {
     }
 }
 
-/// Returns the account of a path, after checking its text.
-pub fn account(path: NamePath) -> Result<String, Failure> {
-    let account = variables(path)?;
-    check_account(&account)?;
-    Ok(account)
-}
-
 /// Returns the database's name or UUID from a path, after checking its text.
 pub fn database(path: DatabasePath) -> Result<String, Failure> {
     let (account, database) = variables(path)?;
@@ -110,7 +103,7 @@ pub fn parse_query<'a, T: Deserialize<'a>>(query: &'a str) -> Result<T, Failure>
 }
 
 /// Checks only the form of `account`. Tidemark has no accounts, so it accepts any.
-fn check_account(account: &str) -> Result<(), Failure> {
+pub fn check_account(account: &str) -> Result<(), Failure> {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
     if !account.is_empty() && account.bytes().all(plain) {
         return Ok(());
