@@ -102,7 +102,7 @@ pub use request_table::{
     TableSnapshot, adopt_fetched, inspect_requests, unreadable_requests,
 };
 pub use rpc::http_transport::{HttpTransport, RAFT_PATH};
-pub use rpc::server::RpcServer;
+pub use rpc::server::raft_routes;
 pub use state_machine::manifest::{Manifest, ManifestError, ManifestFile};
 pub use state_machine::{Committed, Machine, MachineError, Persisting};
 pub use transport::{Channel, Transport, TransportError};

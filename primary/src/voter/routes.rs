@@ -12,7 +12,7 @@ use axum::{Extension, Router};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidemark_cells::{Operations, Voter, addressed_cell, term_if_leading};
-use tidemark_consensus::RpcServer;
+use tidemark_consensus::raft_routes;
 use tidemark_directory::{not_leader, reply};
 use tidemark_host::Deadline;
 use tidemark_net::{AuthorizedPeer, Sender, admit_only, read_json, require_certificate};
@@ -61,13 +61,13 @@ impl Primary {
             .merge(self.moves.routes())
             .merge(operations.node_routes())
             .merge(images);
-        let of_members = history_routes(&self.history).merge(origin_routes(self.history.clone()));
-        let raft = RpcServer::new(self.consensus.clone(), self.config.node, secret.clone());
+        let of_members = history_routes(&self.history)
+            .merge(origin_routes(self.history.clone()))
+            .merge(raft_routes(self.consensus.clone()));
         let member = Sender::VoterNaming(self.config.node, self.consensus.incarnation());
         let mut of_nodes = admit_only(Sender::AnyNode, secret, of_replicas)
             .merge(admit_only(Sender::Voter, secret, of_voters))
-            .merge(admit_only(member, secret, of_members))
-            .merge(raft.routes());
+            .merge(admit_only(member, secret, of_members));
         if self.config.node_certificates {
             of_nodes = require_certificate(of_nodes);
         }

@@ -1,6 +1,5 @@
 //! The receiving end of the voters' messages over HTTP.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use tidemark_host::eager::eager;
-use tidemark_net::{AuthorizedPeer, BodyError, ClusterSecret, Sender, admit_only, read_body};
-use tidemark_protocol::{NodeId, with_causes};
+use tidemark_net::{AuthorizedPeer, BodyError, read_body};
+use tidemark_protocol::with_causes;
 
 use super::append_socket::{self, APPEND_PATH, DELTAS_HEADER};
 use super::http_transport::RAFT_PATH;
@@ -27,43 +26,22 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 /// The timeout for reading a voter's message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Receives the messages of the other voters.
-#[derive(Debug)]
-pub struct RpcServer {
-    consensus: Consensus,
-    node: NodeId,
-    secret: ClusterSecret,
-}
-
-impl RpcServer {
-    /// Creates the server. `node` is this voter's id.
-    pub fn new(consensus: Consensus, node: NodeId, secret: ClusterSecret) -> Arc<Self> {
-        Arc::new(Self {
-            consensus,
-            node,
-            secret,
-        })
-    }
-
-    /// Returns the routes to which the other voters send.
-    pub fn routes(self: &Arc<Self>) -> Router {
-        let routes = Router::new()
-            .route(RAFT_PATH, post(raft))
-            .route(APPEND_PATH, get(appends))
-            .with_state(Arc::clone(self));
-        let sender = Sender::VoterNaming(self.node, self.consensus.incarnation());
-        admit_only(sender, &self.secret, routes)
-    }
+/// Returns the routes to which the other voters send. The caller must let only members of the cell reach them.
+pub fn raft_routes(consensus: Consensus) -> Router {
+    Router::new()
+        .route(RAFT_PATH, post(raft))
+        .route(APPEND_PATH, get(appends))
+        .with_state(consensus)
 }
 
 /// Answers another voter's message.
-async fn raft(State(server): State<Arc<RpcServer>>, body: Body) -> Response {
+async fn raft(State(consensus): State<Consensus>, body: Body) -> Response {
     let message = match read_body(body, MESSAGE_BYTES_MAX, MESSAGE_TIMEOUT).await {
         Ok(message) => message,
         Err(BodyError::Late(_)) => return StatusCode::REQUEST_TIMEOUT.into_response(),
         Err(error) => return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response(),
     };
-    match server.consensus.handle_message(&message).await {
+    match consensus.handle_message(&message).await {
         Ok(answer) => Body::from(answer).into_response(),
         Err(error @ RpcError::Message(_)) => {
             let causes = with_causes(&error);
@@ -81,13 +59,12 @@ async fn raft(State(server): State<Arc<RpcServer>>, body: Body) -> Response {
 
 /// Accepts the socket on which the leader sends its appends.
 async fn appends(
-    State(server): State<Arc<RpcServer>>,
+    State(consensus): State<Consensus>,
     Extension(mut admitted): Extension<AuthorizedPeer>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     match upgrade {
         Ok(upgrade) => {
-            let consensus = server.consensus.clone();
             let accepted = upgrade
                 .read_buffer_size(READ_BUFFER_BYTES)
                 .max_message_size(MESSAGE_BYTES_MAX)
