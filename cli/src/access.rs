@@ -25,9 +25,9 @@ const URL_DEFAULT: &str = "http://127.0.0.1:8787";
 /// How long a node may take to answer. This is longer than the node's own deadline.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// These flags choose the nodes that a command talks to.
-#[derive(clap::Args, Clone, Debug, Default)]
-pub(crate) struct NodeArgs {
+/// The flag `--url`. A command that uses its nodes in another way changes the help with [`url_help`].
+#[derive(clap::Args, Clone, Debug, Default, derive_more::Deref, derive_more::From)]
+pub(crate) struct UrlArgs {
     /// Base URL of a node; more than one are tried in order [default: the saved connection, or http://127.0.0.1:8787]
     #[arg(
         long = "url",
@@ -37,7 +37,18 @@ pub(crate) struct NodeArgs {
         value_parser = node_url,
         help_heading = "Connection"
     )]
-    pub(crate) urls: Vec<String>,
+    urls: Vec<String>,
+}
+
+pub(crate) fn url_help(text: &str) -> impl FnOnce(clap::Arg) -> clap::Arg {
+    move |flag| flag.help(format!("{text} [default: the saved connection]"))
+}
+
+/// These flags choose the nodes that a command talks to.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(crate) struct NodeArgs {
+    #[command(flatten)]
+    pub(crate) urls: UrlArgs,
 
     #[command(flatten)]
     token: TokenArgs,
@@ -155,7 +166,7 @@ impl NodeArgs {
 
 impl From<SavedConnection> for NodeArgs {
     fn from(saved: SavedConnection) -> Self {
-        let (urls, tls_ca) = (saved.urls, saved.tls_ca);
+        let (urls, tls_ca) = (saved.urls.into(), saved.tls_ca);
         let token = TokenArgs {
             token: saved.token,
             token_file: None,

@@ -8,24 +8,21 @@ use tidemark_gateway::AuditEntry;
 use tidemark_host::SystemClock;
 use tidemark_protocol::env::Clock as _;
 
-use crate::access::{Nodes, TokenArgs, explain};
+use crate::access::{Nodes, TokenArgs, UrlArgs, explain, url_help};
 use crate::output::{blank_table, render_table};
 use crate::terminal;
 
 /// What to show.
 #[derive(clap::Args, Debug)]
+#[command(mut_arg(
+    "urls",
+    url_help(
+        "Base URL of a node; repeat it for more. Each knows what it did itself: changes are with the voter that led then"
+    )
+))]
 pub(crate) struct Args {
-    /// Base URL of a node; repeat it for more. Each knows what it did itself: changes are with the voter that led then
-    /// [default: the saved connection]
-    #[arg(
-        long = "url",
-        env = "TIDEMARK_URL",
-        value_name = "URL",
-        value_delimiter = ',',
-        value_parser = crate::access::node_url,
-        help_heading = "Connection"
-    )]
-    urls: Vec<String>,
+    #[command(flatten)]
+    urls: UrlArgs,
 
     #[command(flatten)]
     access: TokenArgs,

@@ -25,7 +25,7 @@ pub(crate) struct Args {
 /// Saves the connection, if a node accepts it.
 pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()> {
     if !named.is_empty() {
-        nodes.urls = named;
+        nodes.urls = named.into();
     }
     let (path, mut saved) = (SavedConnection::path()?, nodes.to_saved()?);
     let (urls, shown) = (

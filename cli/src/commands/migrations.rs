@@ -183,10 +183,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         }
         Command::List { args, many } => match args.pattern(many.needs_pattern())? {
             Some(pattern) => {
-                BulkMigrator::begin(pattern, &args, &many, None)
-                    .await?
-                    .list()
-                    .await
+                let many = BulkMigrator::begin(pattern, &args, &many, None).await?;
+                many.list().await
             }
             None => args.run(async |plan, _| list(&args, plan)).await,
         },
@@ -243,10 +241,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             many,
         } => match args.pattern(many.needs_pattern())? {
             Some(pattern) => {
-                BulkMigrator::begin(pattern, &args, &many, None)
-                    .await?
-                    .undo(&migration)
-                    .await
+                let many = BulkMigrator::begin(pattern, &args, &many, None).await?;
+                many.undo(&migration).await
             }
             None => {
                 args.run(async |plan, ledger| {
@@ -257,10 +253,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         },
         Command::Baseline { choice, args, many } => match args.pattern(many.needs_pattern())? {
             Some(pattern) => {
-                BulkMigrator::begin(pattern, &args, &many, None)
-                    .await?
-                    .baseline(&choice)
-                    .await
+                let many = BulkMigrator::begin(pattern, &args, &many, None).await?;
+                many.baseline(&choice).await
             }
             None => {
                 args.run(async |plan, ledger| baseline::run(&args, &choice, plan, ledger).await)

@@ -10,7 +10,7 @@ use indicatif::{HumanBytes, HumanCount};
 use serde::Serialize;
 use tidemark_client::{DatabaseLoad, LoadOrder, LoadReport};
 
-use crate::access::{Nodes, TokenArgs, explain};
+use crate::access::{Nodes, TokenArgs, UrlArgs, explain, url_help};
 use crate::output::{blank_table, render_table};
 use crate::progress::with_spinner;
 use crate::terminal::{self, escape_line, note};
@@ -19,18 +19,15 @@ use crate::terminal::{self, escape_line, note};
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
 #[derive(clap::Args, Debug)]
+#[command(mut_arg(
+    "urls",
+    url_help(
+        "Base URL of a node; repeat it for more. Each shows only its own work, and writes run at the leader"
+    )
+))]
 pub(crate) struct Args {
-    /// Base URL of a node; repeat it for more. Each shows only its own work, and writes run at the leader
-    /// [default: the saved connection]
-    #[arg(
-        long = "url",
-        env = "TIDEMARK_URL",
-        value_name = "URL",
-        value_delimiter = ',',
-        value_parser = crate::access::node_url,
-        help_heading = "Connection"
-    )]
-    urls: Vec<String>,
+    #[command(flatten)]
+    urls: UrlArgs,
 
     #[command(flatten)]
     access: TokenArgs,

@@ -114,7 +114,7 @@ impl Target {
     #[cfg(test)]
     pub(crate) fn at(url: &str) -> Self {
         let mut nodes = NodeArgs::default();
-        nodes.urls.push(url.to_owned());
+        nodes.urls = vec![url.to_owned()].into();
         Self {
             nodes,
             database: None,

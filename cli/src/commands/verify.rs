@@ -34,7 +34,7 @@ use tokio::time::{sleep, timeout};
 
 use self::copies::{Copy, Verdict, all_at_one_position, compare_copies};
 use self::integrity::Checker;
-use crate::access::{Access, Nodes, TokenArgs};
+use crate::access::{Access, Nodes, TokenArgs, UrlArgs, url_help};
 use crate::output::{blank_table, render_table};
 use crate::terminal;
 
@@ -47,17 +47,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What to verify.
 #[derive(clap::Args, Debug)]
+#[command(mut_arg("urls", url_help("Base URL of a node to compare; repeat it for more")))]
 pub(crate) struct Args {
-    /// Base URL of a node to compare; repeat it for more [default: the saved connection]
-    #[arg(
-        long = "url",
-        env = "TIDEMARK_URL",
-        value_name = "URL",
-        value_delimiter = ',',
-        value_parser = crate::access::node_url,
-        help_heading = "Connection"
-    )]
-    urls: Vec<String>,
+    #[command(flatten)]
+    urls: UrlArgs,
 
     /// Data directory of a node that does not run: look at its files instead
     #[arg(long, value_name = "DIR")]

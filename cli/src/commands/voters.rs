@@ -20,7 +20,7 @@ use tidemark_server::config::{HexNodeId, Secret};
 
 use self::leader::Leader;
 use self::table::show;
-use crate::access::{Access, Nodes, TokenArgs, TrustArgs, first_secret};
+use crate::access::{Access, Nodes, TokenArgs, TrustArgs, UrlArgs, first_secret, url_help};
 use crate::terminal;
 
 /// What to do with a cell.
@@ -84,17 +84,13 @@ struct TransferArgs {
 }
 
 #[derive(clap::Args, Debug)]
+#[command(mut_arg(
+    "urls",
+    url_help("Base URL of a member of the cell; repeat it for more, in case one is down")
+))]
 pub(super) struct MembersArgs {
-    /// Base URL of a member of the cell; repeat it for more, in case one is down [default: the saved connection]
-    #[arg(
-        long = "url",
-        env = "TIDEMARK_URL",
-        value_name = "URL",
-        value_delimiter = ',',
-        value_parser = crate::access::node_url,
-        help_heading = "Connection"
-    )]
-    urls: Vec<String>,
+    #[command(flatten)]
+    urls: UrlArgs,
 }
 
 #[derive(clap::Args, Debug)]

@@ -1,6 +1,6 @@
 //! Splits input into statements, using only the tokenizer. The node has the real parser.
 
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{Verb, head, statements, tokens};
 pub(crate) use tidemark_protocol::sql::{is_complete, skip_blank};
 
 /// The statements of `text`, each with the comments before it and its semicolon. The last may lack one.
@@ -20,23 +20,12 @@ pub(crate) fn split(text: &str) -> Vec<&str> {
 
 /// Whether a statement adds rows to a table.
 pub(crate) fn inserts(statement: &str) -> bool {
-    matches!(first_word(statement).as_str(), "insert" | "replace")
+    head(statement).action() == Verb::Insert
 }
 
-/// Whether a text has a statement that makes, changes or removes a table, as far as its first words tell.
+/// Whether a text has a statement that makes, changes or removes a table.
 pub(crate) fn changes_schema(text: &str) -> bool {
-    let words = ["create", "alter", "drop"];
-    let statements = split(text);
-    statements
-        .iter()
-        .any(|statement| words.contains(&&*first_word(statement)))
-}
-
-fn first_word(statement: &str) -> String {
-    let letters = skip_blank(statement)
-        .chars()
-        .take_while(char::is_ascii_alphabetic);
-    letters.collect::<String>().to_ascii_lowercase()
+    statements(text).any(|it| head(it).action().changes_schema())
 }
 
 #[cfg(test)]
@@ -97,8 +86,11 @@ mod tests {
     }
 
     #[test]
-    fn first_word_tells_what_a_statement_does() {
+    fn verb_tells_what_a_statement_does() {
         assert!(inserts("-- one\nINSERT INTO t VALUES (1)"));
+        assert!(inserts(
+            "WITH c AS (SELECT 1) INSERT INTO t SELECT * FROM c"
+        ));
         assert!(!inserts("UPDATE t SET a = 'insert'"));
         assert!(changes_schema("SELECT 1; /* x */ Create TABLE t (a)"));
         assert!(!changes_schema("INSERT INTO t VALUES ('; DROP TABLE t')"));

@@ -79,8 +79,10 @@ pub fn prepare(text: &str) -> anyhow::Result<String> {
     Ok(sql)
 }
 
-/// Goes before a script that [drops a table](drops_table), so that the node checks the rows of the other tables.
-pub const CHECK_DROPS: &str = "PRAGMA check_drops;";
+/// Returns what must go before a script, so that the node checks the rows of the other tables if it drops one.
+pub fn drop_check(sql: &str) -> Option<&'static str> {
+    drops_table(sql).then_some("PRAGMA check_drops;")
+}
 
 pub fn drops_table(sql: &str) -> bool {
     let mut pairs = tokens(sql).zip(tokens(sql).skip(1));

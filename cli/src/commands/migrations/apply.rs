@@ -183,9 +183,9 @@ pub(super) async fn pending(
         if skip_to_statement(&body).is_empty() {
             note!("warning: {path} is empty: it has no statement to run");
         }
-        let is_checked = script::drops_table(&body) && !unchecked.contains(&&migration.name);
+        let check = script::drop_check(&body).filter(|_| !unchecked.contains(&&migration.name));
+        let (is_checked, check) = (check.is_some(), check.unwrap_or_default());
         has_checks |= is_checked;
-        let check = if is_checked { script::CHECK_DROPS } else { "" };
         // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration) + &ledger.assert_recorded_sql(kept);

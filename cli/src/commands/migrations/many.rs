@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write as _;
 use std::rc::Rc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde_json::json;
 use tidemark_client::MatchedDatabase;
 use tidemark_migrations::folder::Folder;
@@ -109,26 +109,32 @@ impl<'a> BulkMigrator<'a> {
         })
     }
 
-    /// Prints how many databases are done in each of two ways, and which are not. `counts` has the fields' names in JSON.
-    fn print_counts<T>(
+    /// Prints how many databases are done in each of two ways, and fails if any is not. `counts` has the fields' names in JSON.
+    fn finish<T>(
         &self,
         outcomes: &Outcomes<T>,
         counts: [(&str, usize); 2],
-    ) -> std::io::Result<()> {
-        let mut out = terminal::stdout();
-        if !self.args.json {
-            let counts = counts.map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
-            return writeln!(out, "{}", outcomes.report(&counts.join(", ")));
-        }
+        is_template_done: bool,
+        if_left: &str,
+    ) -> anyhow::Result<()> {
         let [(first, first_count), (second, second_count)] = counts;
-        let report = json!({
-            "pattern": self.matching.pattern.to_string(),
-            "databases": outcomes.len(),
-            first: first_count,
-            second: second_count,
-            "others": outcomes.unfinished_as_json(),
-        });
-        writeln!(out, "{report}")
+        let counts = counts.map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
+        let report = match self.args.json {
+            false => outcomes.report(&counts.join(", ")),
+            true => json!({
+                "pattern": self.matching.pattern.to_string(),
+                "databases": outcomes.len(),
+                first: first_count,
+                second: second_count,
+                "others": outcomes.unfinished_as_json(),
+            })
+            .to_string(),
+        };
+        writeln!(terminal::stdout(), "{report}")?;
+        ensure!(is_template_done, tenants::TEMPLATE_FAILED);
+        let left = counted(outcomes.count_left(), "database");
+        ensure!(outcomes.count_left() == 0, "{left} {if_left}");
+        Ok(())
     }
 
     fn ledger_of(&self, database: &MatchedDatabase) -> Ledger {

@@ -104,11 +104,7 @@ impl Tools {
             notes.push("the SQL below `-- Down` was left out".to_owned());
         }
         let installed = Installed::read(&self.client, &info.uuid).await?;
-        let check = if script::drops_table(&sql) {
-            script::CHECK_DROPS
-        } else {
-            ""
-        };
+        let check = script::drop_check(&sql).unwrap_or_default();
         let before = self.client.current_bookmark(&info.uuid).await?;
         let ran = self
             .client

@@ -1,14 +1,11 @@
 //! `migrations baseline` for a pattern: each database gets the records that the other tool's table in it shows.
 
-use anyhow::ensure;
 use tidemark_client::MatchedDatabase;
 
 use super::BulkMigrator;
-use super::tenants::TEMPLATE_FAILED;
 use crate::commands::matching::Outcomes;
 use crate::commands::migrations::baseline::{BaselineArgs, Scope, record};
 use crate::commands::migrations::plan::Plan;
-use crate::output::counted;
 
 impl BulkMigrator<'_> {
     pub(in super::super) async fn baseline(&self, choice: &BaselineArgs) -> anyhow::Result<()> {
@@ -25,13 +22,7 @@ impl BulkMigrator<'_> {
 
         let recorded = outcomes.done().filter(|(_, it)| !it.is_empty()).count();
         let unchanged = outcomes.done().count() - recorded;
-        self.print_counts(
-            &outcomes,
-            [("recorded", recorded), ("unchanged", unchanged)],
-        )?;
-        ensure!(is_template_done, TEMPLATE_FAILED);
-        let left = counted(outcomes.count_left(), "database");
-        ensure!(outcomes.count_left() == 0, "{left} may lack the records");
-        Ok(())
+        let counts = [("recorded", recorded), ("unchanged", unchanged)];
+        self.finish(&outcomes, counts, is_template_done, "may lack the records")
     }
 }

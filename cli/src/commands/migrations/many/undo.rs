@@ -1,13 +1,10 @@
 //! `migrations undo` for a pattern: first the template, and then all others.
 
-use anyhow::ensure;
 use tidemark_client::MatchedDatabase;
 
 use super::BulkMigrator;
-use super::tenants::TEMPLATE_FAILED;
 use crate::commands::matching::Outcomes;
 use crate::commands::migrations::undo::{recorded_name, require_file, undo};
-use crate::output::counted;
 
 impl BulkMigrator<'_> {
     pub(in super::super) async fn undo(&self, file: &str) -> anyhow::Result<()> {
@@ -25,13 +22,8 @@ impl BulkMigrator<'_> {
         if undone == 0 && outcomes.count_left() == 0 {
             require_file(&self.folder, name)?;
         }
-        self.print_counts(
-            &outcomes,
-            [("undone", undone), ("not_applied", not_applied)],
-        )?;
-        ensure!(is_template_done, TEMPLATE_FAILED);
-        let left = counted(outcomes.count_left(), "database");
-        ensure!(outcomes.count_left() == 0, "{left} may still have {name}");
-        Ok(())
+        let counts = [("undone", undone), ("not_applied", not_applied)];
+        let if_left = format!("may still have {name}");
+        self.finish(&outcomes, counts, is_template_done, &if_left)
     }
 }
