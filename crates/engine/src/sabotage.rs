@@ -79,12 +79,6 @@ pub(crate) fn trusts_schema_version() -> bool {
     keeps_writer_schema() || keeps_reader_schema()
 }
 
-/// Whether to inject a fault that lets a restore raise the schema version only if the past state has another one.
-pub(crate) fn keeps_version_at_restore() -> bool {
-    fail_point!("sabotage::restore_version", |_| true);
-    false
-}
-
 /// Whether to inject a fault that lets the writer keep its schema after it has committed other statistics.
 pub(crate) fn keeps_writer_statistics() -> bool {
     fail_point!("sabotage::writer_statistics", |_| true);

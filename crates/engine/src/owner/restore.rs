@@ -28,7 +28,6 @@ use crate::files::hash::page_hash;
 use crate::files::spill::Spill;
 use crate::owner::overlay::PAGES_BYTES_MAX;
 use crate::read::snapshot::{ONCE_CORRECTED_BIT, ONCE_CORRECTED_BYTE, read_schema};
-use crate::sabotage;
 use crate::sql::run_control::Stamp;
 
 /// Where page 1 has the schema's version, big-endian.
@@ -90,10 +89,9 @@ impl Owner {
                 return Err(at("restore", &self.shared.path)(error).into());
             }
             let has_other_schema = || {
-                let differs =
-                    outdates_schema || image[FILE_HEADER_BYTES..] != header[FILE_HEADER_BYTES..];
                 image[SCHEMA_VERSION] != present
-                    || (differs && !sabotage::keeps_version_at_restore())
+                    || outdates_schema
+                    || image[FILE_HEADER_BYTES..] != header[FILE_HEADER_BYTES..]
             };
             if page == FIRST && !is_first && has_other_schema() {
                 let next = u32::from_be_bytes(present).wrapping_add(1);

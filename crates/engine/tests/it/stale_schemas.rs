@@ -539,6 +539,21 @@ fn readers_rank_by_an_option_that_was_set_again_after_a_restore() {
     }
 }
 
+/// A virtual table may keep what it has read from its own tables until the schema version changes.
+#[test]
+fn a_restore_raises_the_version_of_a_schema_with_a_virtual_table() {
+    for (table, raised_by) in [("TABLE t (a)", 0), ("VIRTUAL TABLE t USING fts5(a)", 1)] {
+        let mut node = Node::new();
+        node.commit(&format!("CREATE {table}"));
+        let past = node.past();
+        node.commit("INSERT INTO t VALUES ('red')");
+        let version = |node: &Node| node.read("PRAGMA schema_version").1.integer();
+        let before = version(&node);
+        node.restore(&past);
+        assert_eq!(version(&node), before + raised_by, "{table}");
+    }
+}
+
 /// After a recovery, the history has states whose schema version the database reaches again with other statements.
 #[test]
 fn a_restore_to_another_schema_with_the_same_version_raises_that_version() {

@@ -63,11 +63,6 @@ fn readers_that_keep_an_old_schema_are_found() {
 }
 
 #[test]
-fn a_restore_that_readers_do_not_notice_is_found() {
-    check_found("restore_version", "Restore,Search", DIFFERS);
-}
-
-#[test]
 fn a_backup_that_is_dated_while_its_voter_is_behind_is_found() {
     check_found(
         "backup_catch_up",

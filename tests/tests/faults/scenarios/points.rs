@@ -97,7 +97,6 @@ const MODEL: &[&str] = &[
     "sabotage::backup_catch_up",
     "sabotage::backup_read_index",
     "sabotage::reader_schema",
-    "sabotage::restore_version",
     "sabotage::rollback_schema",
     "sabotage::setting_statements",
     "sabotage::writer_schema",
