@@ -20,8 +20,8 @@ use tidemark_protocol::render::{AnswerLimit, RowShape};
 use tidemark_protocol::sql::{head, only_reads};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
-    headers,
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Right,
+    Statement, Why, headers,
 };
 use tidemark_router::outcome::await_outcome;
 
@@ -294,6 +294,11 @@ impl<'r> Stream<'r> {
             return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
         }
         if self.state.open.is_some() || self.is_aborted() || statements_done(self).is_some() {
+            return self.run_separately(&sql).await;
+        }
+        // Only the writer runs a script, so that needs the right to write even if it only reads.
+        let may_write = self.caller.rights(self.database).has(Right::Write);
+        if !(may_write && self.caller.check_may_change().is_ok()) && only_reads(&sql) {
             return self.run_separately(&sql).await;
         }
         let mut open = false;

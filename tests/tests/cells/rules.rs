@@ -271,6 +271,14 @@ async fn read_only_requests_neither_commit_nor_create_nor_hand_over() {
         "{}",
         refused.text
     );
+    for (sql, is_refused) in [(READ, false), (WRITE, true)] {
+        let sequence = json!({ "type": "sequence", "sql": format!("{READ}; {sql}") });
+        let body = json!({ "requests": [sequence] }).to_string();
+        let ran = send(&url, "POST /db/d0/v3/pipeline", &headers, body).await;
+        let has_run = ran.json["results"][0]["type"] == "ok";
+        let found = (has_run, ran.text.contains("read-only"));
+        assert_eq!(found, (!is_refused, is_refused), "{}", ran.text);
+    }
     let missing = run("d0-new", &Value::Null, &[READ], &headers).await;
     assert!(missing.text.contains("read-only"), "{}", missing.text);
     assert_eq!(subject.state().await, before);
