@@ -14,7 +14,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// The same as --url
+    /// Base URL of a node; it takes the place of --url
     #[arg(value_name = "URL", value_delimiter = ',', value_parser = list_item::<String>)]
     named: Vec<String>,
 

@@ -389,7 +389,8 @@ async fn revoked_token_is_refused_after_a_change_of_leader_and_after_a_restart()
         is_local(&read(replica).await, "shop").then_some(())
     })
     .await;
-    run(&["token", "revoke", &token, "--url", &leader]);
+    let urls = format!("{leader},{leader}");
+    run(&["token", "revoke", &token, "--url", &urls]);
     wait::soon("a refusal", async || {
         (read(replica).await.status == 401).then_some(())
     })

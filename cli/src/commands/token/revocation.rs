@@ -9,7 +9,7 @@ use tidemark_client::{NodeClient, NodeError};
 use tidemark_gateway::Claims;
 use tidemark_protocol::node::RevokedToken;
 
-use crate::access::{TokenArgs, explain};
+use crate::access::{TokenArgs, UrlArgs, explain, url_help};
 use crate::output::{blank_table, render_table};
 use crate::terminal::note;
 
@@ -29,28 +29,22 @@ pub(super) struct RevokeArgs {
 }
 
 #[derive(clap::Args, Debug)]
+#[command(mut_arg("urls", url_help("Base URL of any node; repeat it for more")))]
 pub(super) struct NodeArgs {
-    /// Base URL of any node [default: the saved connection]
-    #[arg(
-        long,
-        env = "TIDEMARK_URL",
-        value_parser = crate::access::node_url,
-        value_name = "URL",
-        help_heading = "Connection"
-    )]
-    url: Option<String>,
+    #[command(flatten)]
+    urls: UrlArgs,
 
     #[command(flatten)]
     access: TokenArgs,
 }
 
 impl NodeArgs {
-    /// Sends a request to the given node, or to the saved nodes in turn until one responds.
+    /// Sends a request to the nodes in turn, until one responds.
     async fn send<A>(
         &self,
         request: impl AsyncFn(&NodeClient) -> Result<A, NodeError>,
     ) -> anyhow::Result<A> {
-        let nodes = self.access.nodes(self.url.as_slice())?;
+        let nodes = self.access.nodes(&self.urls)?;
         let mut urls = nodes.urls.iter().peekable();
         while let Some(url) = urls.next() {
             let node = nodes.access.node(url)?;
