@@ -25,7 +25,7 @@ use tidemark_migrations::wrangler::{self, Binding};
 use tidemark_protocol::pattern::NamePattern;
 
 use self::ledger::Ledger;
-pub(crate) use self::local::{LocalSchema, mentions_statements};
+pub(crate) use self::local::{LocalSchema, mentions_statements, without_rows};
 use self::many::{BulkMigrator, ManyArgs, RolloutArgs};
 use self::plan::Plan;
 use super::db::find_database;

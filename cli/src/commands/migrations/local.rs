@@ -14,7 +14,7 @@ use tidemark_migrations::{script, sections};
 use tidemark_protocol::Rules;
 use tidemark_protocol::Value;
 use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
-use tidemark_protocol::sql::skip_to_statement;
+use tidemark_protocol::sql::{Verb, head, skip_to_statement, statements};
 
 use crate::commands::statements::Released;
 
@@ -31,7 +31,8 @@ pub(crate) struct LocalSchema {
     pub(crate) released: Vec<Released>,
     pub(crate) tables: Vec<SchemaObject>,
     pub(crate) triggers: Vec<SchemaObject>,
-    pub(crate) views: Vec<SchemaObject>,
+    /// The name and the SQL of each view.
+    pub(crate) views: Vec<(String, String)>,
 }
 
 /// A row of `sqlite_schema`.
@@ -58,6 +59,13 @@ pub(super) fn statements_in(folder: &Folder, path: &str) -> Option<String> {
 
 pub(crate) fn mentions_statements(sql: &str) -> bool {
     sql.to_ascii_lowercase().contains(VIEW)
+}
+
+/// Returns those statements of a migration that can shape the schema. The others are about rows, and may fail on an empty database.
+pub(crate) fn without_rows(sql: &str) -> String {
+    let counts = |it: Verb| it.changes_schema() || it.is_about_savepoint() || it == Verb::Pragma;
+    let kept = statements(sql).filter(|it| counts(head(it).action()));
+    String::from_iter(kept.flat_map(|it| [it, ";\n"]))
 }
 
 impl LocalSchema {
@@ -98,10 +106,15 @@ impl LocalSchema {
             let apply = || {
                 let sql = sql?;
                 let script = script::prepare(&sql)?;
-                if !skip_to_statement(&script).is_empty() {
-                    let ran = schema.file.run(&script, Rules::Script, &mut Discard);
-                    ran.map_err(|reason| anyhow!(reason))?;
+                let mut run = |script: &str| match skip_to_statement(script) {
+                    "" => Ok(()),
+                    _ => schema.file.run(script, Rules::Script, &mut Discard),
+                };
+                let mut ran = run(&script);
+                if matches!(&ran, Err(reason) if reason.contains("SQLITE_CONSTRAINT")) {
+                    ran = run(&without_rows(&script));
                 }
+                ran.map_err(|reason| anyhow!(reason))?;
                 anyhow::Ok(mentions_statements(&sql))
             };
             let is_release = apply().with_context(|| {
@@ -127,7 +140,8 @@ impl LocalSchema {
     fn read_objects(&mut self) -> anyhow::Result<()> {
         self.tables = self.objects("table")?;
         self.triggers = self.objects("trigger")?;
-        self.views = self.objects("view")?;
+        let views = self.objects("view")?.into_iter();
+        self.views = Vec::from_iter(views.map(|it| (it.name, it.sql)));
         Ok(())
     }
 

@@ -135,10 +135,10 @@ impl Trace<'_> {
             },
             [] => return None,
         };
-        let Some(view) = self.schema.views.iter().find(|it| name.names(&it.name)) else {
+        let Some((_, sql)) = self.schema.views.iter().find(|it| name.names(&it.0)) else {
             return name.names(self.table).then_some(Added::Nothing);
         };
-        let create = parse(&view.sql).unwrap_or_default();
+        let create = parse(sql).unwrap_or_default();
         let start = position(&create, &["AS"]).map_or(0, |at| at + 1);
         Some(Trace { with: &[], ..self }.subquery(&create[start..]))
     }

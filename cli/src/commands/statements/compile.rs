@@ -8,9 +8,9 @@ use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::columns::{Column, narrow, type_of};
+use super::guards::uses_as_column;
 use super::{constraints, traps};
 use crate::commands::migrations::LocalSchema;
-use crate::commands::query::is_used_as_column;
 
 /// A line of the file, and what is wrong there.
 pub(super) type Diagnostic = (usize, String);
@@ -57,12 +57,11 @@ pub(super) fn compile(
         }
         let mut words = described.double_quoted_strings.iter();
         if step.require.is_some()
-            && let Some(word) = words.find(|word| is_used_as_column(&step.sql, word))
+            && let Some(word) = words.find(|word| uses_as_column(&step.sql, word, &schema.views))
         {
             misspelt.insert(step.sql.clone(), word.clone());
         }
-        let names =
-            |table: &str| tokens(&step.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(table));
+        let names = |table: &str| has_name(&step.sql, table);
         if let Some(table) = schema.tables.iter().find(|it| {
             !step.only_reads && has_words(&it.sql, "CONFLICT", "REPLACE") && names(&it.name)
         }) {
@@ -89,7 +88,7 @@ pub(super) fn compile(
         }
         for word in described.double_quoted_strings.drain(..) {
             let mut removed = schema.removed_columns.iter();
-            let reads_view = schema.views.iter().any(|it| names(&it.name));
+            let reads_view = schema.views.iter().any(|(name, _)| names(name));
             if removed.any(|it| (reads_view || names(&it[0])) && it[1].eq_ignore_ascii_case(&word))
             {
                 return Err(failed(format!(
@@ -168,9 +167,7 @@ fn check_conflicts(schema: &mut LocalSchema, definition: &Definition) -> Result<
         "`{}` is no unique key, no CHECK and no text of a RAISE",
         unknown.constraint
     );
-    let is_named = |table: &str| {
-        tokens(&definition.source).any(|it| unquoted(it.text).eq_ignore_ascii_case(table))
-    };
+    let is_named = |table: &str| has_name(&definition.source, table);
     let known = Vec::from_iter(all.iter().filter(|it| is_named(&it.0)).map(|it| &*it.1));
     if !known.is_empty() {
         text = format!(
@@ -180,6 +177,10 @@ fn check_conflicts(schema: &mut LocalSchema, definition: &Definition) -> Result<
         );
     }
     Err((unknown.line, text))
+}
+
+pub(super) fn has_name(sql: &str, name: &str) -> bool {
+    tokens(sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(name))
 }
 
 fn has_words(definition: &str, one: &str, next: &str) -> bool {

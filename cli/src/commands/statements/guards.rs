@@ -4,8 +4,9 @@
 use tidemark_apps::{Definition, GuardFlaw, Step, parse_stored};
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::compile::MisspeltColumns;
+use super::compile::{MisspeltColumns, has_name};
 use crate::commands::migrations::LocalSchema;
+use crate::commands::query::is_used_as_column;
 use crate::terminal::note;
 
 /// A `-- require:` access check of a named statement that may not work as intended.
@@ -37,15 +38,14 @@ impl FlawedGuard {
         schema: Option<&LocalSchema>,
         misspelt: &MisspeltColumns,
     ) -> Vec<Self> {
-        let views = schema.iter().flat_map(|it| &it.views);
-        let views = Vec::from_iter(views.map(|it| (it.name.clone(), it.sql.clone())));
+        let views = schema.map_or(&[][..], |it| &it.views);
         let mut found = Vec::new();
         for definition in definitions {
             found.extend(definition.steps.iter().filter_map(|step| {
                 let word = step.require.clone()?;
                 let flaw = match misspelt.get(&step.sql) {
                     Some(column) => Flaw::MisspeltColumn(column.clone()),
-                    None => Flaw::Form(step.guard_flaw(&views)?),
+                    None => Flaw::Form(step.guard_flaw(views)?),
                 };
                 Some(Self {
                     flaw,
@@ -81,14 +81,27 @@ impl FlawedGuard {
     pub(super) fn is_flawed_with(&self, views: &[(String, String)]) -> bool {
         let definitions = parse_stored(&self.source).unwrap_or_default();
         let mut steps = definitions.iter().flat_map(|it| &it.steps);
-        let is_open = |step: &Step| {
-            step.require.as_ref() == Some(&self.word)
-                && matches!(step.guard_flaw(views), Some(GuardFlaw::AlwaysReturnsRow))
+        let is_open = |step: &Step| match &self.flaw {
+            Flaw::MisspeltColumn(column) => uses_as_column(&step.sql, column, views),
+            Flaw::Form(_) => matches!(step.guard_flaw(views), Some(GuardFlaw::AlwaysReturnsRow)),
         };
-        matches!(self.flaw, Flaw::MisspeltColumn(_)) || steps.any(is_open)
+        steps.any(|step| step.require.as_ref() == Some(&self.word) && is_open(step))
     }
 
     pub(crate) fn warn(&self) {
         note!("warning: {self}");
     }
+}
+
+/// Whether the SQL, or a view that it reads, uses a double-quoted word as a column.
+pub(super) fn uses_as_column(sql: &str, word: &str, views: &[(String, String)]) -> bool {
+    let (mut reached, mut others) = (vec![sql], Vec::from_iter(views));
+    while let Some(sql) = reached.pop() {
+        if is_used_as_column(sql, word) {
+            return true;
+        }
+        let read = others.extract_if(.., |(name, _)| has_name(sql, name));
+        reached.extend(read.map(|(_, sql)| &**sql));
+    }
+    false
 }

@@ -84,10 +84,9 @@ fn reads_clock<'s>(
             has_now(arguments) || time.is_none_or(|it| it.is_any(&["'subsec'", "'subsecond'"]))
         }
         [word, ..] => {
-            let view = schema.views.iter().find(|it| word.names(&it.name));
-            let create = view
-                .filter(|it| seen.insert(&it.name))
-                .and_then(|it| parse(&it.sql));
+            let view = schema.views.iter().find(|(name, _)| word.names(name));
+            let unseen = view.filter(|(name, _)| seen.insert(name));
+            let create = unseen.and_then(|(_, sql)| parse(sql));
             word.is_any(&CLOCKS) || create.is_some_and(|it| reads_clock(schema, &it, seen))
         }
         [] => false,

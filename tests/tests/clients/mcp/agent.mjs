@@ -97,6 +97,8 @@ const mine = release("mine", "-- name: mine\nSELECT note FROM orders WHERE custo
 const indexes = "CREATE VIRTUAL TABLE words USING fts5(a); CREATE TABLE points (v F32_BLOB(2)); CREATE INDEX near ON points (libsql_vector_idx(v));";
 await ok("migrate", { database: branch, sql: indexes + mine }, "adds the named statements mine");
 await refused("migrate", { database: branch, sql: "ALTER TABLE orders RENAME note TO text" }, "mine: no such column: note");
+await ok("migrate", { database: branch, sql: `CREATE VIEW shown AS SELECT * FROM orders; ${mine.replace("FROM orders", "FROM shown")}` });
+await refused("migrate", { database: branch, sql: "PRAGMA legacy_alter_table = ON; ALTER TABLE orders RENAME TO sales" }, "no such table: main.orders");
 const open = release("all", "VERSION 2;\n-- name: all\n-- require: not_staff\nSELECT EXISTS (SELECT 1 FROM customers WHERE id = $sub);\nSELECT * FROM orders;");
 await refused("migrate", { database: branch, sql: open }, "not_staff");
 await refused("migrate", { database: branch, sql: `${open} SAVEPOINT a; ${mine} ROLLBACK TO a;` }, "not_staff");

@@ -10,11 +10,11 @@ use tidemark_client::{
 };
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
-use tidemark_protocol::sql::{Verb, head, statements};
+use tidemark_protocol::sql::{head, statements};
 
 use super::{Answer, Tools, read_only, with_differences};
 use crate::commands::db::find_database;
-use crate::commands::migrations::{LocalSchema, mentions_statements};
+use crate::commands::migrations::{LocalSchema, mentions_statements, without_rows};
 use crate::commands::statements::{Installed, Review};
 use crate::moment::{self, short};
 use crate::output::counted;
@@ -127,17 +127,10 @@ impl Tools {
             .await
             .context("read the schema")?
             .rows;
-        let schema = String::from_iter(
-            objects
-                .iter()
-                .flat_map(|it| statements(it))
-                .flat_map(|it| [it, ";\n"]),
-        );
-        // The copy of the schema has no rows, so statements about rows could fail there.
-        let counts = |verb: Verb| verb.changes_schema() || verb.is_about_savepoint();
-        let changes = statements(sql).filter(|it| counts(head(it).action()));
-        let changes = String::from_iter(changes.flat_map(|it| [it, ";\n"]));
-        if changes.is_empty() || !(mentions_statements(&schema) || mentions_statements(&changes)) {
+        let schema = String::from_iter(objects.iter().map(|it| without_rows(it)));
+        let changes = without_rows(sql);
+        let changes_schema = statements(sql).any(|it| head(it).action().changes_schema());
+        if !changes_schema || !(mentions_statements(&schema) || mentions_statements(&changes)) {
             return Ok(Vec::new());
         }
         let review = tokio::task::spawn_blocking(move || {

@@ -220,14 +220,13 @@ async fn guard_that_a_failed_migration_leaves_installed_is_named() {
             .await;
         project.add("INSERT INTO admins VALUES (NULL)").await;
     }
-    for (line, expected) in [
-        ("migrations apply", "replace that file"),
-        ("migrations apply", "It is installed now"),
-        ("statements check", "does not check that the named"),
-    ] {
-        let printed = project.fails(line).await;
+    for expected in ["replace that file", "It is installed now"] {
+        let printed = project.fails("migrations apply").await;
         assert!(printed.contains(expected), "{printed}");
     }
+    project.add("DELETE FROM older").await;
+    let printed = project.fails("statements check").await;
+    assert!(printed.contains("does not check that the"), "{printed}");
 }
 
 const SHOP: &str = "
@@ -451,7 +450,15 @@ async fn live_statement_is_neither_broken_by_a_foreign_key_nor_opened_by_a_view(
             "may admit everybody",
         ),
         (
-            "ALTER TABLE notes ADD list REFERENCES lsits (id)",
+            r#"CREATE VIEW inner_gate AS SELECT 1 FROM hours WHERE "opn" NOTNULL; DROP VIEW gate; CREATE VIEW gate AS SELECT * FROM inner_gate"#,
+            r#"may never fail, because "opn" names no column"#,
+        ),
+        (
+            "CREATE TABLE first (a NOT NULL); INSERT INTO first SELECT min(open) FROM hours; ALTER TABLE notes RENAME author TO owner",
+            "no column named author",
+        ),
+        (
+            "ALTER TABLE notes RENAME owner TO author; ALTER TABLE notes ADD list REFERENCES lsits (id)",
             "no such table: main.lsits",
         ),
     ] {
