@@ -113,6 +113,10 @@ impl Leader<'_> {
                 ));
             }
         }
+        // The writer would refuse this too, but while the request waited for its turn, it could end another client's transaction.
+        if request.call.request.is_none() && !request.call.rights.has(Right::Write) {
+            return Err(Failure::lacks(Right::Write).into());
+        }
         self.check_not_written_before(&handle, request.call.request)
             .await?;
         let written = Box::pin(handle.write(request, after, self.term, deadline)).await;
