@@ -8,7 +8,9 @@ use std::ops::Range;
 use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
 
 const ARITHMETIC: [&str; 7] = ["+", "-", "*", "/", "%", "&", "~"];
-const COMPARISONS: [&str; 9] = ["<", ">", "=", "BETWEEN", "GLOB", "IN", "IS", "LIKE", "NOT"];
+const COMPARISONS: [&str; 11] = [
+    "<", ">", "=", "BETWEEN", "GLOB", "IN", "IS", "ISNULL", "LIKE", "NOT", "NOTNULL",
+];
 const NUMERIC_FUNCTIONS: [&str; 7] = ["abs", "avg", "ceil", "floor", "round", "sum", "total"];
 /// These functions return NULL for every word but "now" and "subsec".
 const DATE_FUNCTIONS: [&str; 5] = ["date", "datetime", "julianday", "time", "unixepoch"];
@@ -253,6 +255,8 @@ mod tests {
             "1 WHERE @ BETWEEN 1 AND 2 AND id",
             "1 WHERE @ NOT IN (1, 2)",
             "1 WHERE NOT @ IS NULL",
+            "1 WHERE @ NOTNULL",
+            "1 WHERE id AND @ ISNULL",
             "1 ORDER BY @ DESC",
             "1 WHERE @ > date('now', '-1 day')",
             "1 WHERE @ >= strftime('%Y', 'now')",

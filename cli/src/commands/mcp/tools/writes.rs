@@ -164,14 +164,8 @@ impl Tools {
             .await;
         let restored = restored.map_err(|error| explain(&error, before))?;
         let done = format!("The state {} was restored", short(to));
-        Ok(self
-            .report(
-                &done,
-                &info,
-                (restored.previous_bookmark, Some(restored.bookmark)),
-                &[],
-            )
-            .await)
+        let states = (restored.previous_bookmark, Some(restored.bookmark));
+        Ok(self.report(&done, &info, states, &[]).await)
     }
 
     /// Reads rows from any state, and writes them without passing them through the agent.
@@ -218,14 +212,8 @@ impl Tools {
         let before = self.client.current_bookmark(&info.uuid).await?;
         let written = self.client.database(&info.uuid).batch(statements).await;
         let after = written.map_err(|error| explain(&error, before))?.bookmark;
-        Ok(self
-            .report(
-                &done,
-                &info,
-                (before, after.and_then(|it| it.parse().ok())),
-                &[],
-            )
-            .await)
+        let after = after.and_then(|it| it.parse().ok());
+        Ok(self.report(&done, &info, (before, after), &[]).await)
     }
 
     /// Describes a write that has taken effect, so it cannot fail.
