@@ -17,7 +17,7 @@ use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::{AnswerLimit, RowShape};
-use tidemark_protocol::sql::{head, only_reads};
+use tidemark_protocol::sql::{begins_with_write, head, only_reads};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Right,
@@ -298,7 +298,8 @@ impl<'r> Stream<'r> {
         }
         // Only the writer runs a script, so that needs the right to write even if it only reads.
         let may_write = self.caller.rights(self.database).has(Right::Write);
-        if !(may_write && self.caller.check_may_change().is_ok()) && only_reads(&sql) {
+        let writes = || statements(&sql).any(|it| begins_with_write(&sql[it.start..it.end]));
+        if !(may_write && self.caller.check_may_change().is_ok() || writes()) {
             return self.run_separately(&sql).await;
         }
         let mut open = false;

@@ -271,7 +271,11 @@ async fn read_only_requests_neither_commit_nor_create_nor_hand_over() {
         "{}",
         refused.text
     );
-    for (sql, is_refused) in [(READ, false), (WRITE, true)] {
+    for (sql, is_refused) in [
+        ("BEGIN; PRAGMA table_info(t); COMMIT", false),
+        ("PRAGMA user_version = 5", true),
+        (WRITE, true),
+    ] {
         let sequence = json!({ "type": "sequence", "sql": format!("{READ}; {sql}") });
         let body = json!({ "requests": [sequence] }).to_string();
         let ran = send(&url, "POST /db/d0/v3/pipeline", &headers, body).await;
