@@ -183,7 +183,7 @@ pub(super) fn has_name(sql: &str, name: &str) -> bool {
     tokens(sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(name))
 }
 
-fn has_words(definition: &str, one: &str, next: &str) -> bool {
+pub(super) fn has_words(definition: &str, one: &str, next: &str) -> bool {
     tokens(definition)
         .zip(tokens(definition).skip(1))
         .any(|(first, second)| first.is(one) && second.is(next))

@@ -175,7 +175,7 @@ impl SqliteFile {
         done
     }
 
-    /// Runs SQL as one transaction, in a file that was [created](Self::create) here. Only a request checks foreign keys, as at a node.
+    /// Runs SQL as one transaction, in a file that was [created](Self::create) here. Foreign keys are on, as at a node.
     pub fn run<S: ResultSink>(
         &mut self,
         sql: &str,
@@ -184,10 +184,7 @@ impl SqliteFile {
     ) -> Result<(), String> {
         let control = Control::until(Instant::now() + self.run_max);
         let options = RunOptions::new(Access::Write, rules, &control);
-        let enforced = self
-            .sql
-            .connection_mut()
-            .enforce_foreign_keys(rules == Rules::Request);
+        let enforced = self.sql.connection_mut().enforce_foreign_keys(true);
         enforced.map_err(|code| code.name().to_owned())?;
         let ran = self
             .sql

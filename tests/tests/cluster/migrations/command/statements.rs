@@ -467,3 +467,36 @@ async fn live_statement_is_neither_broken_by_a_foreign_key_nor_opened_by_a_view(
         assert!(printed.contains(said), "{printed}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_accept_migrations_that_leave_the_statements_sound() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    let add = "-- name: add\n-- require: closed\nSELECT * FROM gate;\nINSERT INTO notes (author) VALUES ($sub);";
+    let schema = "CREATE TABLE lists (id INTEGER PRIMARY KEY); CREATE TABLE notes (author, list REFERENCES lists);
+        CREATE VIEW gate AS SELECT author FROM notes;";
+    let view = tidemark_tests::Issuer::view_of(add);
+    project.add(&format!("{schema}{view}")).await;
+    project.ok("migrations apply shop").await;
+    project.sql("INSERT INTO lists VALUES (1), (2), (3)").await;
+    for sql in [
+        "INSERT INTO notes VALUES ('ada', 1)",
+        "PRAGMA defer_foreign_keys = ON; INSERT INTO notes VALUES ('ada', 2)",
+        "PRAGMA foreign_keys = OFF; INSERT INTO notes VALUES ('ada', 3); PRAGMA foreign_keys = ON",
+        // With foreign keys on, the references follow the table.
+        "PRAGMA legacy_alter_table = ON; ALTER TABLE lists RENAME TO folders",
+        "PRAGMA foreign_keys = OFF; PRAGMA legacy_alter_table = ON; ALTER TABLE folders RENAME TO old;
+         CREATE TABLE folders (id INTEGER PRIMARY KEY); INSERT INTO folders SELECT * FROM old; DROP TABLE old",
+        r#"CREATE VIEW roles AS SELECT author = "admin" AS admin FROM notes;
+           DROP VIEW gate; CREATE VIEW gate AS SELECT 1 FROM roles WHERE "admin" = 1"#,
+    ] {
+        project.add(sql).await;
+        let printed = project.ok("migrations apply shop").await;
+        assert!(!printed.contains("schema is unknown"), "{sql}: {printed}");
+    }
+}
