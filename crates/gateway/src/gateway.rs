@@ -34,7 +34,7 @@ use crate::http::admission::{Admission, HeldBody};
 use crate::http::compression::Compressor;
 use crate::http::envelope::{self, FAULTS};
 use crate::http::header;
-use crate::http::options::RequestOptions;
+use crate::http::options::{RequestOptions, has_own_headers};
 use crate::http::paths;
 use crate::http::sockets::Sockets;
 use crate::metrics::{Metrics, Route};
@@ -285,12 +285,17 @@ impl Gateway {
         let counted = self.metrics.begin(route);
         let span = trace::request(route.name(), head, caller.is_admitted());
         let admitted = async {
-            check_cluster(&*self.health, &self.directory, &head.headers)?;
+            let has_own_headers = has_own_headers(&head.headers);
+            if has_own_headers {
+                check_cluster(&*self.health, &self.directory, &head.headers)?;
+            }
             caller.check_token()?;
-            caller.note_read_only(&head.headers)?;
-            // A malformed header is refused where the request's options are read.
-            if let Some(retry) = header::parsed::<Retry>(&head.headers, header::RETRY) {
-                retry.check(self.environment.clock.unix_ms(), Retry::ADMITTED_AGE_MAX)?;
+            if has_own_headers {
+                caller.note_read_only(&head.headers)?;
+                // A malformed header is refused where the request's options are read.
+                if let Some(retry) = header::parsed::<Retry>(&head.headers, header::RETRY) {
+                    retry.check(self.environment.clock.unix_ms(), Retry::ADMITTED_AGE_MAX)?;
+                }
             }
             let _token_permit =
                 TokenPermit::take(&caller.who, self.admission.limits().token_requests_max)?;

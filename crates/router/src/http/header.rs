@@ -12,7 +12,6 @@ pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 pub const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGION);
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
-pub const READ_ONLY: HeaderName = HeaderName::from_static(headers::READ_ONLY);
 pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
 pub const TICKET: HeaderName = HeaderName::from_static(headers::TICKET);
 /// The host that the client used, as passed on by proxies and nodes. `FORWARDED_PROTO` has the scheme.

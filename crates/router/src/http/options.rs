@@ -69,11 +69,7 @@ impl RequestOptions {
         time: Duration,
         from: &HeaderMap,
     ) -> Result<Self, Failure> {
-        // Most requests have none of these headers, and looking up each name costs as much as parsing their SQL.
-        if !from
-            .keys()
-            .any(|name| name.as_str().starts_with(HEADER_PREFIX))
-        {
+        if !has_own_headers(from) {
             return Ok(Self {
                 arrived: BootInstant::now(),
                 deadline: Deadline::after(time),
@@ -176,12 +172,15 @@ impl RequestOptions {
     }
 }
 
+/// Whether a request has any of Tidemark's headers. Most have none, and looking up each name costs as much as parsing their SQL.
+pub fn has_own_headers(from: &HeaderMap) -> bool {
+    let mut names = from.keys();
+    names.any(|name| name.as_str().starts_with(HEADER_PREFIX))
+}
+
 /// Whether a request must change nothing.
 pub fn is_read_only(from: &HeaderMap) -> Result<bool, Failure> {
-    match from.contains_key(header::READ_ONLY) {
-        true => Ok(parsed(from, headers::READ_ONLY)? == Some(true)),
-        false => Ok(false),
-    }
+    Ok(parsed(from, headers::READ_ONLY)? == Some(true))
 }
 
 /// Reads `tidemark-read`, which may be spread over several lines.
