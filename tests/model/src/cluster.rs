@@ -27,6 +27,9 @@ pub trait Cluster {
     /// Whether no disk has been full or broken so far.
     fn has_sound_disks(&self) -> bool;
 
+    /// Is told that replicas will drop their copies of this database.
+    fn expect_new_copies(&self, _uuid: &str) {}
+
     /// Whether a node still runs an earlier release. The manual allows no migration or restore during an upgrade.
     fn has_old_nodes(&self) -> bool;
 

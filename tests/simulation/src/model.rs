@@ -101,6 +101,10 @@ impl Cluster for SimulatedCluster {
         self.has_sound_disks.get()
     }
 
+    fn expect_new_copies(&self, uuid: &str) {
+        self.sites[0].monitor.expect_new_copies(uuid);
+    }
+
     fn has_old_nodes(&self) -> bool {
         false
     }

@@ -262,13 +262,15 @@ impl State {
         }
         for old in &before.databases {
             let new = status.databases.iter().find(|new| new.uuid == old.uuid);
-            // A refetched copy starts empty. The clients' checks would catch a read of that empty state.
+            // A refetched copy starts empty, and may then pass through all states that the feed has. The clients' checks would catch
+            // a read of the empty state, or of one that is older than the read has asked for.
             let was_dropped =
                 status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
             // A copy that was closed after a disk error also appears empty.
-            let may_be_empty = self.drops_copies || was_dropped || self.refused.contains(host);
-            let is_fetched_anew =
-                |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
+            let may_be_empty = self.drops_copies || self.refused.contains(host);
+            let is_fetched_anew = |it: &&DatabaseStatus| {
+                was_dropped || (may_be_empty && it.position.seq == Seq::ZERO)
+            };
             // A copy at no known position serves nothing until the log repairs it, and reports its last checkpoint. Before it was
             // opened, it reported the manifest's position, which a synced WAL may have taken further.
             let is_unidentified = |it: &&DatabaseStatus| {

@@ -304,6 +304,9 @@ impl Client<'_> {
 
     async fn change(&self, database: &Database, body: &Value) -> Result<(), Violation> {
         database.was_edited.set(true);
+        if body["read_replication"]["mode"] == "disabled" {
+            self.run.cluster.expect_new_copies(&database.uuid);
+        }
         let answer = self
             .operate(ApiRequest::patch(self.address(database), body.clone()))
             .await?
