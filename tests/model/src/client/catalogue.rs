@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
@@ -21,6 +22,9 @@ use crate::random::Random;
 use crate::settings::Settings;
 use crate::sql::{Generator, first_migration};
 use crate::{Violation, ensure};
+
+/// How long the home may list a database that another cell has deleted.
+const NOTICE_SECONDS_MAX: u32 = 120;
 
 /// A client with this many databases deletes one before it makes another.
 const DATABASES_MAX: usize = 3;
@@ -330,12 +334,8 @@ impl Client<'_> {
 
     pub(super) async fn list(&self) -> Result<(), Violation> {
         let pattern = format!("c{}_*", self.number);
-        let listed = self
-            .demand(
-                &ApiRequest::read("/tidemark/v1/databases".to_owned())
-                    .parameter("pattern", &pattern),
-            )
-            .await?;
+        let request =
+            ApiRequest::read("/tidemark/v1/databases".to_owned()).parameter("pattern", &pattern);
         let is_certain = |it: &&Value| {
             !self
                 .catalogue
@@ -345,12 +345,23 @@ impl Client<'_> {
                 .any(|name| it["name"] == **name)
                 && it["is_being_created"] != true
         };
+        let mut living = self.catalogue.living();
+        // Another cell answers a deletion even if it cannot reach the home, and tells it later.
+        let is_deleted_elsewhere =
+            |it: &Value| it["cell"] != 0 && living.iter().all(|known| it["uuid"] != *known.uuid);
+        let mut listed = self.demand(&request).await?;
+        for _ in 0..NOTICE_SECONDS_MAX {
+            if !items(&listed).filter(is_certain).any(is_deleted_elsewhere) {
+                break;
+            }
+            sleep(Duration::from_secs(1)).await;
+            listed = self.demand(&request).await?;
+        }
         let found = Vec::from_iter(
             items(&listed)
                 .filter(is_certain)
                 .map(|it| json!([it["name"], it["uuid"]])),
         );
-        let mut living = self.catalogue.living();
         living.sort_by(|a, b| a.name.cmp(&b.name));
         let expected = Vec::from_iter(living.iter().map(|it| json!([it.name, it.uuid])));
         ensure!(
