@@ -575,13 +575,23 @@ async fn memory_budget() {
         async |subject| {
             subject.prepare().await;
             if [Kind::Sql, Kind::Query].contains(&subject.column.kind) {
-                return is_refused(subject, &["memory", "overloaded"], subject.send(&[])).await;
+                // A statement is overloaded while others hold memory, and otherwise fails. Only the log tells an app's user why.
+                let reasons: &[&str] = match subject.column.needs {
+                    "user" => &["overloaded", "The statement failed"],
+                    _ => &["overloaded", "memory"],
+                };
+                return is_refused(subject, reasons, subject.send(&[])).await;
             }
             subject.column.body = format!("{}{}", subject.column.body, " ".repeat(100_000)).leak();
             is_refused(subject, &["413"], subject.send(&[])).await
         },
     )
     .await;
+    for log in site.cells.voters.iter().flatten().map(|it| it.log()) {
+        for line in log.lines().filter(|it| it.contains("apps::failure")) {
+            assert!(line.contains("this node's memory"), "{line}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
