@@ -2,6 +2,10 @@
 
 /// In a request: the read contract. In a response: the bookmark of the state that was read or written.
 pub const BOOKMARK: &str = "x-d1-bookmark";
+/// In Hrana: a bookmark that only makes reads newer. It replaces a `first-primary` in [`BOOKMARK`], which older nodes still follow.
+pub const AT_LEAST: &str = "tidemark-at-least";
+/// In a response of Hrana: whether a statement of the request wrote, even in a transaction that is still open.
+pub const WROTE: &str = "tidemark-wrote";
 /// The bookmark of a Worker's D1 binding. A response has it only if the request did.
 pub const SESSION: &str = "x-cf-d1-session-commit-token";
 /// The UUID or name of the database that a Worker's D1 binding addresses.

@@ -14,11 +14,11 @@ function given(name: string): string {
 }
 
 /** Makes a database that no other test uses, and returns its name. Several runtimes may run the tests. */
-export async function newDatabase(purpose: string): Promise<string> {
+export async function newDatabase(purpose: string, reads?: string): Promise<string> {
   const name = `${purpose}-${process.pid}`;
   const answer = await fetch(`${PRIMARY}/client/v4/accounts/tests/d1/database`, {
     method: "POST",
-    body: JSON.stringify({ name }),
+    body: JSON.stringify({ name, reads }),
   });
   assert.equal(answer.status, 200, await answer.text());
   return name;

@@ -5,15 +5,26 @@ import { once } from "node:events";
 import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { mock, test } from "node:test";
-import { type Client, createClient } from "@libsql/client";
+import { type Client, createClient, type TransactionMode } from "@libsql/client";
 import { bookmarkCookie, bookmarks, withBookmarkCookie } from "tidemark-client/libsql";
 import { newDatabase, PRIMARY, REPLICA } from "./cluster.js";
 
 const INSERT = "INSERT INTO t VALUES (1)";
+const READS: ((db: Client) => Promise<unknown>)[] = [
+  (db) => db.execute("WITH one AS (SELECT 1) SELECT * FROM one"),
+  (db) => db.execute("-- a comment\nSELECT 1"),
+  (db) => db.execute("VALUES (1)"),
+  (db) => db.execute("PRAGMA table_info(t)"),
+  (db) => db.batch(["SELECT 1", "SELECT 2"]),
+  (db) => db.executeMultiple("SELECT 1; SELECT 2"),
+  (db) => transact(db, "read", "SELECT * FROM t"),
+  (db) => transact(db, "write", "SELECT * FROM t"),
+];
+const realFetch = fetch;
 const fetches = mock.method(globalThis, "fetch").mock;
 
-async function open(purpose: string) {
-  const name = await newDatabase(`cookie-${purpose}`);
+async function open(purpose: string, reads?: string) {
+  const name = await newDatabase(`cookie-${purpose}`, reads);
   const at = (node: string) => createClient({ url: `${node}/db/${name}/`, ...bookmarks });
   await at(PRIMARY).execute("CREATE TABLE t (a)");
   return { name, primary: at(PRIMARY), replica: at(REPLICA) };
@@ -31,7 +42,21 @@ function sentWith(sql: string) {
   const sent = fetches.calls.map((call) => call.arguments[1]);
   const last = sent.findLast((init) => String(init?.body).includes(`"${sql}"`));
   assert.ok(last, sql);
-  return new Headers(last.headers).get("x-d1-bookmark");
+  return new Headers(last.headers).get("tidemark-at-least");
+}
+
+async function transact(db: Client, mode: TransactionMode, sql: string) {
+  const transaction = await db.transaction(mode);
+  await transaction.execute(sql);
+  await transaction.commit();
+}
+
+/** The bookmark of a database's newest state. */
+async function newest(database: string) {
+  const url = `${PRIMARY}/client/v4/accounts/tests/d1/database/${database}/query`;
+  const answer = await realFetch(url, { method: "POST", body: JSON.stringify({ sql: "SELECT 1" }) });
+  await answer.text();
+  return answer.headers.get("x-d1-bookmark");
 }
 
 const count = async (db: Client) => Number((await db.execute("SELECT count(*) FROM t")).rows[0]?.[0]);
@@ -61,18 +86,15 @@ test("the cookie keeps the eight databases that were written last", async () => 
   assert.deepEqual([sentWith("SELECT 1"), sentWith("SELECT 2")], [kept.get(name), kept.get(other.name)]);
 });
 
-test("a bad cookie is replaced, and each kind of write takes effect once", async () => {
+test("a bad cookie fails no read, and each kind of write replaces it and takes effect once", async () => {
   const foreign = (await visit("", () => other.primary.execute(INSERT))).replace(other.name, name);
   const damaged = foreign.replace(/=.{8}/, "=ffffffff");
   const writes = [
     () => replica.execute(INSERT),
     () => replica.batch([INSERT], "write"),
     () => replica.executeMultiple(`SELECT 1; ${INSERT}`),
-    async () => {
-      const transaction = await replica.transaction("write");
-      await transaction.execute(INSERT);
-      await transaction.commit();
-    },
+    () => transact(replica, "write", INSERT),
+    () => transact(primary, "write", INSERT),
   ];
   let rows = await count(primary);
   const read = async () => assert.equal(await count(replica), rows);
@@ -80,9 +102,76 @@ test("a bad cookie is replaced, and each kind of write takes effect once", async
     for (const work of writes) {
       const cookie = await visit(bad, work);
       rows += 1;
-      assert.equal(cookie, await visit(foreign, read));
+      assert.equal(cookie, `${name}=${await newest(name)}`);
+      assert.equal(await visit(bad, read), "");
       assert.equal(await visit(cookie, read), "");
     }
+    for (const work of READS) assert.equal(await visit(bad, () => work(primary)), "");
+  }
+});
+
+test("no kind of read sets the cookie, even if others have written", async () => {
+  const cookie = await visit("", write);
+  for (const read of READS) {
+    await write();
+    for (const given of ["", cookie]) assert.equal(await visit(given, () => read(replica)), "", String(read));
+  }
+});
+
+test("a write sets the cookie, however its SQL begins", async () => {
+  const texts = [
+    `WITH one AS (SELECT 1) ${INSERT}`,
+    `/* SELECT */ ${INSERT}`,
+    "CREATE VIEW v AS SELECT 1",
+    "DROP VIEW v",
+  ];
+  for (const run of [(sql: string) => replica.execute(sql), (sql: string) => transact(replica, "deferred", sql)]) {
+    for (const sql of texts) assert.equal(await visit("", () => run(sql)), `${name}=${await newest(name)}`, sql);
+  }
+});
+
+test("an old cookie hides no write that a read without it would see", async () => {
+  for (const reads of ["session", "fresh", "global"]) {
+    const { primary, replica } = await open(reads, reads);
+    const cookie = await visit("", () => replica.execute(INSERT));
+    // Under `session`, a read sees only the writes that went through its own node.
+    const writer = reads === "session" ? replica : primary;
+    for (let rows = 2; rows < 10; rows++) {
+      // This could be another user's write, or one that came after the head of a response.
+      await writer.execute(INSERT);
+      await visit(cookie, async () => assert.equal(await count(replica), rows, reads));
+    }
+  }
+});
+
+test("a cookie shows a write at another node, and that node's copy still answers", async () => {
+  const { primary, replica } = await open("copy");
+  let [rows, servedBy] = [0, ""];
+  while (rows < 8 || !servedBy.includes("replica")) {
+    const cookie = await visit("", () => primary.execute(INSERT));
+    rows += 1;
+    await visit(cookie, async () => assert.equal(await count(replica), rows));
+    await visit(cookie, () => count(replica));
+    servedBy = (await fetches.calls.at(-1)?.result)?.headers.get("tidemark-served-by") ?? "";
+    assert.ok(rows < 200, "the leader answers every read");
+  }
+});
+
+test("a node that knows neither header still gets a cookie's reads right", async (t) => {
+  t.after(() => fetches.mockImplementation(realFetch));
+  fetches.mockImplementation(async (url, init) => {
+    const headers = new Headers(init?.headers);
+    headers.delete("tidemark-at-least");
+    const answer = await realFetch(url, { ...init, headers });
+    const copy = new Response(answer.body, answer);
+    copy.headers.delete("tidemark-wrote");
+    return copy;
+  });
+  for (let round = 0; round < 4; round++) {
+    const rows = (await count(primary)) + 1;
+    const cookie = await visit("", write);
+    assert.equal(cookie, `${name}=${await newest(name)}`);
+    assert.equal(await visit(cookie, async () => assert.equal(await count(replica), rows)), "");
   }
 });
 

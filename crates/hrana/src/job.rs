@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tidemark_gateway::Answer;
 use tidemark_gateway::access::Caller;
-use tidemark_gateway::http::header::BOOKMARK;
+use tidemark_gateway::http::header::{AT_LEAST, BOOKMARK, WROTE};
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::{envelope, header};
 use tidemark_protocol::{
@@ -94,8 +94,9 @@ impl Routable for RoutedJob<'_> {
     async fn run_here(&mut self, options: &RequestOptions) -> Result<Attempt<Reply>, Failure> {
         let job = self.job;
         let (gateway, cache) = (job.gateway, &job.gateway.bookmarks);
+        let at_least = header::parsed::<Bookmark>(&job.head.headers, AT_LEAST);
         // A bookmark that the client sends takes precedence over the cached one.
-        let has_bookmark = job.head.headers.contains_key(&BOOKMARK)
+        let has_bookmark = (job.head.headers.contains_key(&BOOKMARK) && at_least.is_none())
             || matches!(options.read, ReadContract::Bookmark(_));
         loop {
             let Some(database) = job.caller.resolve(job.name, options) else {
@@ -111,7 +112,8 @@ impl Routable for RoutedJob<'_> {
                 gateway, job.caller, headers, database, *options, state, seen,
             );
             if !has_bookmark {
-                stream.options.read = job.contract(database, options, key, self.trusts_bookmarks);
+                let usual = job.contract(database, options, key, self.trusts_bookmarks);
+                stream.options.read = at_least.map_or(usual, |it| job.raise(usual, it, database));
             }
             match job.answer(&mut stream).await {
                 Ok(reply) => {
@@ -309,6 +311,17 @@ impl Job<'_> {
         }
     }
 
+    /// Makes a contract also cover the bookmark of `tidemark-at-least`, which may be invalid.
+    fn raise(&self, usual: ReadContract, least: Bookmark, database: DatabaseId) -> ReadContract {
+        match usual {
+            ReadContract::Primary | ReadContract::FirstPrimary => usual,
+            // The local copy may be of a deleted database with the same name. And only a read can start over if the bookmark is refused.
+            _ if least.tag() != database.tag() || !self.only_reads() => ReadContract::FirstPrimary,
+            ReadContract::Bookmark(known) => ReadContract::Bookmark(newer(known, least)),
+            ReadContract::FirstUnconstrained => ReadContract::Bookmark(least),
+        }
+    }
+
     /// Caches the bookmark in another node's answer.
     fn note(&self, response: &Response) {
         if let Some(bookmark) = header::parsed::<Bookmark>(response.headers(), BOOKMARK) {
@@ -346,6 +359,8 @@ impl Job<'_> {
         };
         if let Some(seen) = stream.seen {
             envelope::note_bookmark(&mut response, &seen);
+            let wrote = HeaderValue::from_static(if stream.changed { "true" } else { "false" });
+            response.headers_mut().insert(WROTE, wrote);
         }
         if let Some(delivered) = stream.delivered {
             envelope::note_delivered(&mut response, delivered);

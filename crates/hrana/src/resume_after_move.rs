@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidemark_directory::Names;
-use tidemark_gateway::http::header::{self, BOOKMARK};
+use tidemark_gateway::http::header::{self, BOOKMARK, WROTE};
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::DatabaseId;
 
@@ -225,6 +225,7 @@ async fn exchange(
         Err(failure) => return Err(of_statement(&failure)),
     };
     stream.seen = header::parsed(response.headers(), BOOKMARK).or(stream.seen);
+    stream.changed |= header::parsed(response.headers(), WROTE) != Some(false);
     let body = successful_body(response).await?;
     let answer: Answer<'_> = serde_json::from_slice(&body).map_err(|_| broken())?;
     let next = answer.baton.as_deref().map(baton::read).transpose();

@@ -122,6 +122,8 @@ pub(super) struct Stream<'r> {
     /// The bookmark of the newest database state that the stream read or wrote.
     pub(super) seen: Option<Bookmark>,
     pub(super) wrote: bool,
+    /// A statement changed the database. Unlike `wrote`, this counts an open transaction, and not the COMMIT of one that only read.
+    pub(super) changed: bool,
     pub(super) delivered: Option<Delivered>,
     pub(super) lease: Option<LeaseNote>,
     /// The index of the current request in the pipeline, and of the current statement in its batch or text.
@@ -150,6 +152,7 @@ impl<'r> Stream<'r> {
             is_mid_step: false,
             seen,
             wrote: false,
+            changed: false,
             delivered: None,
             lease: None,
             place: (0, 0),
@@ -497,6 +500,7 @@ impl<'r> Stream<'r> {
         let bookmark = answer.bookmark;
         let newest = self.seen.map_or(bookmark, |seen| newer(seen, bookmark));
         self.seen = Some(newest);
+        self.changed |= answer.tally.wrote || answer.repeated;
         // A read that must see every acknowledged write needs more than this bookmark, which may be of a transaction's old snapshot.
         if self.options.read != ReadContract::Primary {
             self.options.read = ReadContract::Bookmark(newest);

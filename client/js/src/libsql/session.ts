@@ -2,74 +2,54 @@
 
 import { isBookmark } from "../bookmark.js";
 
-const HEADER = "x-d1-bookmark";
+const BOOKMARK = "x-d1-bookmark";
 /** The cookie keeps the databases that were written last. Without a limit, servers would refuse it for its size. */
 const DATABASES_MAX = 8;
 const NAME = /^[\w-]{1,128}$/;
-/** Matches the JSON of every request but a `SELECT` outside of a transaction. */
+/** Matches the JSON of every request but a `SELECT` outside of a transaction. Nodes of 0.4.0 do not report what wrote. */
 const MAY_WRITE = /"baton":"|"type":"sequence"|"sql":"(?!(?: |\\[nrt])*select\b)/i;
-const PROBE = JSON.stringify({ requests: [{ type: "execute", stmt: { sql: "SELECT 1" } }, { type: "close" }] });
 
 export class CookieSession {
-  /** The cookie's bookmarks by database, oldest entry first. A node may refuse any of them. */
+  /** The bookmarks by database, oldest entry first. Those from the cookie may be invalid. */
   readonly #kept: Map<string, string>;
-  /** The newest bookmark of each database that has answered. */
-  readonly #seen = new Map<string, string>();
-  #hasChanged = false;
+  /** The databases that this session has written. */
+  readonly #written = new Set<string>();
 
   constructor(cookie: string) {
     const entries = [...new URLSearchParams(cookie)];
     this.#kept = new Map(entries.filter(([name, bookmark]) => NAME.test(name) && isBookmark(bookmark)));
   }
 
-  /** The new value of the cookie, if it needs one. */
+  /** The new value of the cookie. Reads need none, so a slow one cannot replace the bookmark of a later write. */
   get cookie(): string | undefined {
-    return this.#hasChanged ? String(new URLSearchParams([...this.#kept].slice(-DATABASES_MAX))) : undefined;
+    return this.#written.size > 0 ? String(new URLSearchParams([...this.#kept].slice(-DATABASES_MAX))) : undefined;
   }
 
-  /** Sends a request of `@libsql/client`. A request that may write is sent only once. */
+  /** Sends a request of `@libsql/client`. */
   async fetch(request: Request): Promise<Response> {
     const [database, body] = [databaseOf(request), await request.text()];
-    const mayWrite = MAY_WRITE.test(body);
-    // A node refuses a bookmark at BEGIN as the error of one statement among others. So try the cookie on a read first.
-    if (mayWrite && this.#kept.has(database) && !this.#seen.has(database)) {
-      await (await this.#read(database, request, PROBE)).arrayBuffer();
-    }
-    if (!mayWrite) return this.#read(database, request, body);
-    const response = await this.#send(database, request, body);
-    this.#keep(database);
-    return response;
-  }
-
-  /** Leaves a valid cookie alone, so that the answer to a slow read cannot replace the bookmark of a later write. */
-  async #read(database: string, request: Request, body: string): Promise<Response> {
-    const first = await this.#send(database, request, body);
-    if (first.status !== 400 || !this.#kept.has(database)) return first;
-    // The bookmark may be damaged, lost, or of a deleted database. The leader has every write that still exists.
-    await first.arrayBuffer();
-    const second = await this.#send(database, request, body, "first-primary");
-    this.#keep(database);
-    return second;
-  }
-
-  async #send(database: string, request: Request, body: string, constraint?: string): Promise<Response> {
     // Some versions of the client bring their own `Request`, which the runtime's `fetch` does not accept.
     const headers = new Headers([...request.headers]);
-    const wanted = constraint ?? this.#seen.get(database) ?? this.#kept.get(database);
-    if (wanted) headers.set(HEADER, wanted);
+    const kept = this.#kept.get(database);
+    if (kept) {
+      // As `x-d1-bookmark`, it would replace the database's setting `reads`, and hide the writes that the cookie lacks.
+      headers.set("tidemark-at-least", kept);
+      // A node that does not know that header asks the leader instead.
+      headers.set(BOOKMARK, "first-primary");
+    }
     const response = await fetch(request.url, { method: request.method, headers, body: body || null });
-    const bookmark = response.headers.get(HEADER) ?? "";
-    // Answers may arrive out of order, and newer bookmarks sort after older ones.
-    if (bookmark > (this.#seen.get(database) ?? "")) this.#seen.set(database, bookmark);
+    const [bookmark, wrote] = [response.headers.get(BOOKMARK), response.headers.get("tidemark-wrote")];
+    if (bookmark) this.#note(database, bookmark, wrote ? wrote === "true" : MAY_WRITE.test(body));
     return response;
   }
 
-  #keep(database: string): void {
-    const bookmark = this.#seen.get(database);
-    if (!bookmark || bookmark === this.#kept.get(database)) return;
+  #note(database: string, bookmark: string, wrote: boolean): void {
+    // After a write every answer counts, because that of a COMMIT has the transaction's bookmark. Answers may arrive out of order.
+    const counts = this.#written.has(database) ? bookmark > (this.#kept.get(database) ?? "") : wrote;
+    if (!counts) return;
+    this.#written.add(database);
     this.#kept.delete(database);
     this.#kept.set(database, bookmark);
-    this.#hasChanged = true;
   }
 }
 

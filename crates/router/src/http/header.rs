@@ -6,6 +6,7 @@ use axum::http::header::{AsHeaderName, HOST};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use tidemark_protocol::headers;
 
+pub const AT_LEAST: HeaderName = HeaderName::from_static(headers::AT_LEAST);
 pub const BOOKMARK: HeaderName = HeaderName::from_static(headers::BOOKMARK);
 pub const CLAIMS: HeaderName = HeaderName::from_static(headers::CLAIMS);
 pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
@@ -14,6 +15,7 @@ pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGI
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
 pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
 pub const TICKET: HeaderName = HeaderName::from_static(headers::TICKET);
+pub const WROTE: HeaderName = HeaderName::from_static(headers::WROTE);
 /// The host that the client used, as passed on by proxies and nodes. `FORWARDED_PROTO` has the scheme.
 pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
