@@ -6,11 +6,15 @@
  * app.use(bookmarkCookie());
  * ```
  *
+ * `withSqliteCodes` gives that client's errors the codes that Prisma expects.
+ *
  * @module
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { CookieSession } from "./libsql/session.js";
+
+export { withSqliteCodes } from "./libsql/codes.js";
 
 const sessions = new AsyncLocalStorage<CookieSession>();
 

@@ -5,10 +5,12 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
+import type { Config } from "@libsql/client";
 import { PrismaLibSql } from "@prisma/adapter-libsql";
 import { eq } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/libsql";
 import { migrate } from "drizzle-orm/libsql/migrator";
+import { withSqliteCodes } from "tidemark-client/libsql";
 import { newDatabase, REPLICA } from "./cluster.js";
 import { PrismaClient } from "./generated/client.js";
 import { schema, TABLES } from "./library.js";
@@ -56,7 +58,12 @@ test("drizzle", async () => {
 
 test("Prisma", async () => {
   const url = await newUrl("libsql-prisma");
-  const prisma = new PrismaClient({ adapter: new PrismaLibSql({ url }) });
+  class Adapter extends PrismaLibSql {
+    override createClient(config: Config) {
+      return withSqliteCodes(super.createClient(config));
+    }
+  }
+  const prisma = new PrismaClient({ adapter: new Adapter({ url }) });
   for (const sql of TABLES) {
     await prisma.$executeRawUnsafe(sql);
   }
@@ -69,8 +76,12 @@ test("Prisma", async () => {
     await tx.post.create({ data: { title: "never", authorId: made.id } });
     await tx.user.create({ data: { email: "ada@example.com" } });
   });
-  // Remote clients are not told more of what is violated: Prisma has no code of its own for it.
-  await assert.rejects(failed, /UNIQUE constraint failed/);
+  await assert.rejects(failed, { code: "P2002" });
+  await assert.rejects(prisma.post.create({ data: { title: "never", authorId: 404 } }), { code: "P2003" });
+  // The manual lists this fault of the adapter as it is.
+  const plain = new PrismaClient({ adapter: new PrismaLibSql({ url }) });
+  await assert.rejects(plain.user.create({ data: { email: "ada@example.com" } }), { code: "P2039" });
+  await plain.$disconnect();
   assert.equal(await prisma.post.count(), 1);
   await prisma.$disconnect();
 });
