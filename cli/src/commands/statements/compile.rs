@@ -183,6 +183,18 @@ pub(super) fn has_name(sql: &str, name: &str) -> bool {
     tokens(sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(name))
 }
 
+/// Returns the SQL of each view that `sql` names, directly or through other views.
+pub(super) fn views_read<'s>(sql: &'s str, views: &'s [(String, String)]) -> Vec<&'s str> {
+    let (mut pending, mut others, mut read) = (vec![sql], Vec::from_iter(views), Vec::new());
+    while let Some(sql) = pending.pop() {
+        for (_, view) in others.extract_if(.., |(name, _)| has_name(sql, name)) {
+            pending.push(view);
+            read.push(&**view);
+        }
+    }
+    read
+}
+
 pub(super) fn has_words(definition: &str, one: &str, next: &str) -> bool {
     tokens(definition)
         .zip(tokens(definition).skip(1))

@@ -4,7 +4,7 @@
 use tidemark_apps::{Definition, GuardFlaw, Step, parse_stored};
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::compile::{MisspeltColumns, has_name, has_words};
+use super::compile::{MisspeltColumns, has_words, views_read};
 use crate::commands::migrations::LocalSchema;
 use crate::commands::query::is_used_as_column;
 use crate::terminal::note;
@@ -95,13 +95,7 @@ impl FlawedGuard {
 
 /// Whether the SQL, or a view that it reads, uses a double-quoted word as a column.
 pub(super) fn uses_as_column(sql: &str, word: &str, views: &[(String, String)]) -> bool {
-    let (mut pending, mut others, mut read) = (vec![sql], Vec::from_iter(views), Vec::new());
-    while let Some(sql) = pending.pop() {
-        for (_, view) in others.extract_if(.., |(name, _)| has_name(sql, name)) {
-            pending.push(view);
-            read.push(view);
-        }
-    }
+    let read = views_read(sql, views);
     // If one view has the word as an alias, another may mean that.
     let has_alias = read.iter().any(|view| has_words(view, "AS", word));
     is_used_as_column(sql, word) || !has_alias && read.iter().any(|it| is_used_as_column(it, word))

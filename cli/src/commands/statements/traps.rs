@@ -1,12 +1,10 @@
 //! Finds SQL that compiles, but probably does not do what its author expects.
 
-use std::collections::BTreeSet;
-
 use tidemark_apps::syntax::{Item, parse, position, split, split_ctes};
 use tidemark_apps::{Definition, Step};
 use tidemark_protocol::sql::tokens;
 
-use super::compile::Diagnostic;
+use super::compile::{Diagnostic, views_read};
 use crate::commands::migrations::LocalSchema;
 
 const CLOCKS: [&str; 3] = ["CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"];
@@ -36,11 +34,10 @@ pub(super) fn find(
         }
     }
     let reads_clock = |step: &Step| {
-        reads_clock(
-            schema,
-            &parse(&step.sql).unwrap_or_default(),
-            &mut BTreeSet::new(),
-        )
+        let mut texts = views_read(&step.sql, &schema.views)
+            .into_iter()
+            .chain([&*step.sql]);
+        texts.any(|sql| reads_clock(&parse(sql).unwrap_or_default()))
     };
     if definition.is_read()
         && definition.every.is_none()
@@ -68,14 +65,10 @@ fn may_get_wrong_rowid(step: &Step, earlier: &[Step]) -> bool {
         && ((has(step, &["INSERT"]) && has_many_rows) || previous.is_none_or(is_uncertain))
 }
 
-/// Whether the SQL uses the current time. `seen` has the views that were inspected already.
-fn reads_clock<'s>(
-    schema: &'s LocalSchema,
-    items: &[Item<'_>],
-    seen: &mut BTreeSet<&'s str>,
-) -> bool {
+/// Whether the SQL itself uses the current time.
+fn reads_clock(items: &[Item<'_>]) -> bool {
     (0..items.len()).any(|at| match &items[at..] {
-        [Item::Group(inner), ..] => reads_clock(schema, inner, seen),
+        [Item::Group(inner), ..] => reads_clock(inner),
         [name, Item::Group(arguments), ..] if name.is_any(&TIME_FUNCTIONS) => {
             let time = split(arguments, &[","])
                 .into_iter()
@@ -83,12 +76,7 @@ fn reads_clock<'s>(
             let time = time.and_then(<[_]>::first);
             has_now(arguments) || time.is_none_or(|it| it.is_any(&["'subsec'", "'subsecond'"]))
         }
-        [word, ..] => {
-            let view = schema.views.iter().find(|(name, _)| word.names(name));
-            let unseen = view.filter(|(name, _)| seen.insert(name));
-            let create = unseen.and_then(|(_, sql)| parse(sql));
-            word.is_any(&CLOCKS) || create.is_some_and(|it| reads_clock(schema, &it, seen))
-        }
+        [word, ..] => word.is_any(&CLOCKS),
         [] => false,
     })
 }
