@@ -10,6 +10,7 @@ mod many;
 mod missing_files;
 mod other_tools;
 mod plan;
+mod rebuilds;
 mod trial;
 mod undo;
 
@@ -25,9 +26,10 @@ use tidemark_migrations::wrangler::{self, Binding};
 use tidemark_protocol::pattern::NamePattern;
 
 use self::ledger::Ledger;
-pub(crate) use self::local::{LocalSchema, mentions_statements, without_rows};
+pub(crate) use self::local::{LocalSchema, mentions_statements, read_schema, without_rows};
 use self::many::{BulkMigrator, ManyArgs, RolloutArgs};
 use self::plan::Plan;
+pub(crate) use self::rebuilds::{RebuildCheck, StaleSearch};
 use super::db::find_database;
 use super::sizes;
 use super::statements::{self, Review};
@@ -95,7 +97,7 @@ enum Command {
 
 #[derive(clap::Args, Debug)]
 struct Checks {
-    /// Commit this migration even if dropping a table costs or doubles rows of another
+    /// Commit this migration even if dropping a table costs or doubles rows of another, or a search index no longer matches its content
     #[arg(long, value_name = "MIGRATION")]
     skip_row_check: Vec<String>,
     /// Apply a migration even if another tool's table lists it as failed, or may list it under an earlier name

@@ -17,6 +17,7 @@ use tidemark_protocol::{Right, failure_texts};
 
 use super::ledger::{Ledger, ROW_MISSING_ERROR, ROW_MISSING_REASON};
 use super::plan::Plan;
+use super::rebuilds::{RebuildCheck, StaleSearch};
 use super::{Checks, DatabaseArgs, changed_files, checksums, local};
 use crate::commands::statements::{FlawedGuard, Installed};
 use crate::commands::transfer::{Refused, Target};
@@ -46,10 +47,13 @@ pub(super) struct Migration {
 struct Sql {
     /// The statements that run before the check that the migrations table is unchanged.
     head: String,
-    /// The file's statements, then one line that records the migration as applied.
+    /// The file's statements.
     body: String,
-    /// The statements that store the checksum. They are appended to the last line of `body`.
+    /// A comment, and then one line that records the migration as applied.
+    record: String,
+    /// The statements that store the checksum. They are appended to the last line of `record`.
     checksum: String,
+    rebuild: RebuildCheck,
 }
 
 pub(super) enum Applied {
@@ -183,7 +187,8 @@ pub(super) async fn pending(
         if skip_to_statement(&body).is_empty() {
             note!("warning: {path} is empty: it has no statement to run");
         }
-        let check = script::drop_check(&body).filter(|_| !unchecked.contains(&&migration.name));
+        let skips_checks = unchecked.contains(&&migration.name);
+        let check = script::drop_check(&body).filter(|_| !skips_checks);
         let (is_checked, check) = (check.is_some(), check.unwrap_or_default());
         has_checks |= is_checked;
         // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
@@ -205,7 +210,9 @@ pub(super) async fn pending(
         }
         let sql = Sql {
             head: format!("{IGNORE_SIZE_LIMIT}{create}{check}"),
-            body: format!("{body}\n-- {unique}\n{record}"),
+            rebuild: RebuildCheck::new(&body, skips_checks),
+            body,
+            record: format!("-- {unique}\n{record}"),
             checksum,
         };
         Ok((sql, mentions_ledger))
@@ -295,7 +302,9 @@ impl Migration {
         let Some(Sql {
             head,
             body,
+            record,
             checksum,
+            rebuild,
         }) = &self.sql
         else {
             bail!(
@@ -312,14 +321,17 @@ impl Migration {
         };
         // The loop ends: each retry either drops the checksum, or follows another client applying one of our migrations.
         while !recorded.contains(&self.recorded_as) {
-            let sql = format!(
-                "{head}{}{body}{}\n",
-                ledger.assert_unchanged_sql(recorded),
-                checksum.unwrap_or_default()
-            );
-            let running = ledger.run(target, name, &sql);
+            let unchanged = ledger.assert_unchanged_sql(recorded);
+            let store = checksum.unwrap_or_default();
+            let script =
+                |searches: &str| format!("{head}{unchanged}{body}\n{searches}{record}{store}\n");
+            let send = |sql: String| async move { ledger.run(target, name, &sql).await };
+            let running = rebuild.run((client, uuid), script, send);
             let error = match progress::with_spinner(format!("applying {name}"), running).await {
-                Ok(bookmark) => {
+                Ok((bookmark, warnings)) => {
+                    for warning in warnings {
+                        note!("warning: {name}: {warning}");
+                    }
                     if checksum.is_none() {
                         note!(
                             "warning: {name} gets no checksum, because the token lacks the right 'schema' to create the table {}",
@@ -344,6 +356,11 @@ impl Migration {
                 }
                 Err(error) => error,
             };
+            if error.is::<StaleSearch>() {
+                bail!(
+                    "{name} was rolled back: {error}. To apply it as it is, give --skip-row-check {name}"
+                );
+            }
             if !error.is::<Refused>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
@@ -357,7 +374,7 @@ impl Migration {
             let now = ledger.names().await;
             let now = now.with_context(|| format!("{name} did not run ({error})"))?;
             if now == *recorded {
-                return Err(self.error_with_location(&sql, &error.to_string()));
+                return Err(self.error_with_location(&script(""), &error.to_string()));
             }
             let ours = || std::iter::once(self).chain(later);
             let (gone, new) = (&*recorded - &now, &now - &*recorded);

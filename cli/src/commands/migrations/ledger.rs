@@ -197,11 +197,11 @@ impl Ledger {
 }
 
 /// Returns an expression that fails if the condition holds.
-fn fail_if(condition: &str) -> String {
+pub(super) fn fail_if(condition: &str) -> String {
     // RAISE works only in triggers, so cause an error with abs(), which overflows for the smallest integer.
     format!("abs({} - ({condition}))", -i64::MAX)
 }
 
-fn sql_literal(name: &str) -> String {
+pub(super) fn sql_literal(name: &str) -> String {
     format!("'{}'", name.replace('\'', "''"))
 }

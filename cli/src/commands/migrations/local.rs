@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use tempfile::TempDir;
 use tidemark_apps::VIEW;
+use tidemark_client::Client;
 use tidemark_engine::SqliteFile;
 use tidemark_migrations::file_name::Kind;
 use tidemark_migrations::folder::Folder;
@@ -20,6 +21,11 @@ use crate::commands::statements::Released;
 
 /// How long one migration may take on the empty database.
 const RUN_MAX: Duration = Duration::from_secs(60);
+
+/// Selects the statements that make a database's schema. SQLite makes the tables of full-text and vector indexes by itself.
+const CREATE_STATEMENTS: &str = "SELECT sql FROM sqlite_schema WHERE sql NOTNULL AND name NOT GLOB 'sqlite_*' \
+    AND tbl_name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow' UNION SELECT 'libsql_vector_meta_shadow' \
+        UNION SELECT name || '_shadow' FROM sqlite_schema WHERE type = 'index') ORDER BY type != 'table', type = 'trigger', rowid";
 
 /// A temporary database with all migrations of a folder applied.
 pub(crate) struct LocalSchema {
@@ -66,6 +72,13 @@ pub(crate) fn without_rows(sql: &str) -> String {
     let counts = |it: Verb| it.changes_schema() || it.is_about_savepoint() || it == Verb::Pragma;
     let kept = statements(sql).filter(|it| counts(head(it).action()));
     String::from_iter(kept.flat_map(|it| [it, ";\n"]))
+}
+
+/// Returns the SQL that makes a database's present schema.
+pub(crate) async fn read_schema(client: &Client, uuid: &str) -> anyhow::Result<String> {
+    let objects = client.database(uuid).prepare(CREATE_STATEMENTS);
+    let objects = objects.all::<String>().await.context("read the schema")?;
+    Ok(objects.rows.iter().map(|it| without_rows(it)).collect())
 }
 
 impl LocalSchema {

@@ -14,7 +14,9 @@ use tidemark_protocol::sql::{head, statements};
 
 use super::{Answer, Tools, read_only, with_differences};
 use crate::commands::db::find_database;
-use crate::commands::migrations::{LocalSchema, mentions_statements, without_rows};
+use crate::commands::migrations::{
+    LocalSchema, RebuildCheck, StaleSearch, mentions_statements, read_schema, without_rows,
+};
 use crate::commands::statements::{Installed, Review};
 use crate::moment::{self, short};
 use crate::output::counted;
@@ -23,11 +25,6 @@ use crate::output::counted;
 const BRANCHES_MAX: usize = 10;
 /// The most rows that `copy_rows` writes, each by a statement of its own.
 const COPIED_ROWS_MAX: usize = 10_000;
-
-/// Selects the statements that make a database's schema. SQLite makes the tables of full-text and vector indexes by itself.
-const CREATE_STATEMENTS: &str = "SELECT sql FROM sqlite_schema WHERE sql NOTNULL AND name NOT GLOB 'sqlite_*' \
-    AND tbl_name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow' UNION SELECT 'libsql_vector_meta_shadow' \
-        UNION SELECT name || '_shadow' FROM sqlite_schema WHERE type = 'index') ORDER BY type != 'table', type = 'trigger', rowid";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -106,12 +103,24 @@ impl Tools {
         let installed = Installed::read(&self.client, &info.uuid).await?;
         let check = script::drop_check(&sql).unwrap_or_default();
         let before = self.client.current_bookmark(&info.uuid).await?;
-        let ran = self
-            .client
-            .run_script(&info.uuid, &format!("{check}{sql}"))
-            .await;
-        let after = ran.map_err(|error| explain(&error, before))?.bookmark;
-        let after = after.and_then(|it| it.parse().ok());
+        let (client, uuid) = (&self.client, &*info.uuid);
+        let send = |sql: String| async move {
+            let ran = client.run_script(uuid, &sql).await;
+            ran.map_err(|error| explain(&error, before))
+        };
+        // The node reports violated keys and lost rows at the last statement, so that must not be a check of a search index.
+        let script = |searches: &str| match searches {
+            "" => format!("{check}{sql}"),
+            _ => format!("{check}{sql}\n{searches}SELECT 1;"),
+        };
+        let rebuild = RebuildCheck::new(&sql, false);
+        let ran = rebuild.run((client, uuid), script, send).await;
+        let (outcome, warnings) = ran.map_err(|error| match error.is::<StaleSearch>() {
+            true => anyhow!("nothing was changed: {error}"),
+            false => error,
+        })?;
+        notes.extend(warnings);
+        let after = outcome.bookmark.and_then(|it| it.parse().ok());
         let changes = installed.changes(&self.client, &info.uuid).await;
         notes.extend(changes.map(|it| format!("the SQL {it}")));
         Ok(self
@@ -121,13 +130,7 @@ impl Tools {
 
     /// Checks the named statements as `migrations apply` does, in the schema that `sql` would make. Returns the warnings.
     async fn review(&self, uuid: &str, sql: &str) -> anyhow::Result<Vec<String>> {
-        let objects = self.client.database(uuid).prepare(CREATE_STATEMENTS);
-        let objects = objects
-            .all::<String>()
-            .await
-            .context("read the schema")?
-            .rows;
-        let schema = String::from_iter(objects.iter().map(|it| without_rows(it)));
+        let schema = read_schema(&self.client, uuid).await?;
         let changes = without_rows(sql);
         let changes_schema = statements(sql).any(|it| head(it).action().changes_schema());
         if !changes_schema || !(mentions_statements(&schema) || mentions_statements(&changes)) {
