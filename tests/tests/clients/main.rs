@@ -5,6 +5,7 @@
 
 mod apps;
 mod console;
+mod control;
 mod d1;
 mod everyday_files;
 mod libsql;
@@ -17,6 +18,7 @@ mod npm_project;
 mod python;
 mod recipes;
 mod schemathesis;
+mod sqlalchemy_suite;
 mod tenants;
 
 use tidemark_tests::node_program;
