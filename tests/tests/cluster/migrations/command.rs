@@ -2,6 +2,7 @@
 
 mod changed_files;
 mod other_tools;
+mod programs;
 mod rebuilds;
 mod statements;
 

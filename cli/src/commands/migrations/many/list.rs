@@ -177,7 +177,7 @@ impl BulkMigrator<'_> {
 }
 
 /// Says in which objects a schema differs from the usual one.
-fn differences(usual: &Schema, own: &Schema) -> Vec<String> {
+pub(super) fn differences(usual: &Schema, own: &Schema) -> Vec<String> {
     let names = BTreeSet::from_iter(usual.keys().chain(own.keys()));
     let describe = |name: &String| match (usual.get(name), own.get(name)) {
         (usual, own) if usual == own => None,

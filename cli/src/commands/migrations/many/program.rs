@@ -3,6 +3,8 @@
 //! The program gets its database through the environment alone, so no name becomes part of a command line. It never sees this
 //! command's own token or key. The tool keeps its own table of migrations, so an interrupted command can simply be run again.
 
+mod drift;
+
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -10,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize;
 use serde_json::json;
 use tidemark_client::{Client, MatchedDatabase, NodeClient};
@@ -95,11 +97,16 @@ pub(in super::super) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let canaries = tenants.canaries(&args.rollout)?;
     let migrate = async |database: &MatchedDatabase| migrator.migrate(database).await;
+    // All schemas are read before the first program and after the last, because a program may migrate another database than its own.
+    let before = drift::read(&tenants.without_retries(), &tenants.databases).await;
     let rollout = tenants.roll_out(&args.rollout, &canaries, &migrate).await?;
 
     let (outcomes, above_limit) = (&rollout.outcomes, rollout.warn_above_limit(client).await);
     let changed = outcomes.done().filter(|(_, is_new)| **is_new).count();
     let unchanged = outcomes.done().count() - changed;
+    let done = Vec::from_iter(outcomes.done().map(|(it, _)| it.clone()));
+    let after = drift::read(&tenants, &done).await;
+    let groups = drift::groups(&after);
     let report = match args.json {
         true => json!({
             "pattern": args.pattern.to_string(),
@@ -107,15 +114,35 @@ pub(in super::super) async fn run(args: Args) -> anyhow::Result<()> {
             "new_schema": changed,
             "same_schema": unchanged,
             "above_size_limit": above_limit,
+            "other_schemas": groups,
             "others": outcomes.unfinished_as_json(),
         })
         .to_string(),
-        false => outcomes.report(&format!(
-            "{changed} with a new schema, {unchanged} with the same"
-        )),
+        false => {
+            String::from_iter(groups.iter().map(ToString::to_string))
+                + &outcomes.report(&format!(
+                    "{changed} with a new schema, {unchanged} with the same"
+                ))
+        }
     };
     writeln!(terminal::stdout(), "{report}")?;
-    rollout.finish()
+    rollout.finish()?;
+    ensure!(
+        !drift::is_uneven(&before, &after),
+        "the program has not migrated all databases alike, although it reported success. Make sure that it takes its database from \
+         DATABASE_URL, and run it again. Leave out databases that are meant to differ with --except"
+    );
+    ensure!(
+        after.count_left() == 0,
+        "the program has run, but some schemas could not be compared, so run it again:\n{}",
+        after.describe_unfinished().trim_end()
+    );
+    if !groups.is_empty() {
+        note!(
+            "warning: the schemas differ. If they should not, make sure that the program takes its database from DATABASE_URL"
+        );
+    }
+    Ok(())
 }
 
 impl Migrator<'_> {
