@@ -49,7 +49,7 @@ pub(crate) fn holds_back_content() -> bool {
     false
 }
 
-/// A transaction may write although the state that it read is not the newest.
+/// A transaction may write although what it has read has changed since.
 pub(crate) fn writes_on_old_states() -> bool {
     fail_point!("sabotage::snapshot", |_| true);
     false

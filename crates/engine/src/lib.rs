@@ -66,6 +66,7 @@ pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner, Used
 pub use read::branch_view::StatePages;
 pub use read::pinned_read::PinnedRead;
 pub use read::read_queue::ReadPermit;
+pub use read::read_set::{Conflict, ReadSet};
 pub use read::snapshot::Snapshot;
 pub use read::view::{TrackedRead, View};
 pub use sql::Purpose;

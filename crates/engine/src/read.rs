@@ -3,6 +3,7 @@
 pub(crate) mod branch_view;
 pub(crate) mod pinned_read;
 pub(crate) mod read_queue;
+pub(crate) mod read_set;
 pub(crate) mod reader_wal;
 pub(crate) mod readers;
 pub(crate) mod schema_pages;

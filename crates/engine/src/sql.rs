@@ -160,6 +160,8 @@ pub(crate) struct Sql {
     skips_foreign_keys: bool,
     /// A volatile statement or a PRAGMA ran since [`Sql::take_volatile`].
     ran_volatile: bool,
+    /// A statement has run that may have read the file's header, since [`Sql::forget_header_reads`].
+    has_read_header: bool,
     /// The rows that statements have read since [`Sql::take_rows_read`], including statements that failed.
     rows_read: u64,
     /// A statement has changed the schema since [`Sql::take_schema_change`].
@@ -223,6 +225,7 @@ impl Sql {
             has_new_savepoint: false,
             skips_foreign_keys: false,
             ran_volatile: false,
+            has_read_header: false,
             rows_read: 0,
             has_changed_schema: false,
             purpose: Purpose::default(),
@@ -286,6 +289,14 @@ impl Sql {
 
     pub(crate) fn take_volatile(&mut self) -> bool {
         std::mem::take(&mut self.ran_volatile)
+    }
+
+    pub(crate) fn has_read_header(&self) -> bool {
+        self.has_read_header
+    }
+
+    pub(crate) fn forget_header_reads(&mut self) {
+        self.has_read_header = false;
     }
 
     pub(crate) fn take_rows_read(&mut self) -> u64 {

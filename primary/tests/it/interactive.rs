@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::Primary;
 use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepResult};
-use tidemark_protocol::node::Answer;
+use tidemark_protocol::node::{Answer, Moment};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, ReadContract, RequestId, Sql, Statement,
@@ -246,10 +246,10 @@ async fn insert(primary: &Primary, database: DatabaseId, number: u32) {
     run(primary, request(database, &insert, &[])).await.unwrap();
 }
 
-/// A transaction that only reads blocks no other and sees one snapshot. A write on an old snapshot would undo later
-/// commits.
+/// A transaction that only reads blocks no other and sees one snapshot. It must not write once what it has read has
+/// changed.
 #[tokio::test(flavor = "multi_thread")]
-async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state() {
+async fn read_transaction_blocks_no_write_and_cannot_write_upon_outdated_reads() {
     const COUNT: &str = "SELECT count(*) FROM t";
     let directory = TempDir::new().unwrap();
     let (primary, database) = begun(directory.path()).await;
@@ -292,6 +292,63 @@ async fn read_transaction_blocks_no_write_and_can_write_only_on_the_newest_state
     fourth.run("INSERT INTO t VALUES (7)").await;
     fourth.answered(Action::Commit).await;
     assert_eq!(numbers(&primary, database).await, "1,5,6,7");
+    primary.stop().await;
+}
+
+/// The other writes wait for the lock, so only the check under the lock can see them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_write_goes_on_unless_its_reads_have_changed_or_a_restore_lies_between() {
+    let directory = TempDir::new().unwrap();
+    let (primary, database) = begun(directory.path()).await;
+    let other = request(database, "CREATE TABLE other(n)", &[]);
+    let created = run(&primary, other).await.unwrap().bookmark;
+    let reading = async |name| {
+        let mut open = Open::begun_to(Mode::Deferred, name, &primary, database).await;
+        open.run("SELECT count(*) FROM t").await;
+        open
+    };
+    let refusal = |result| match result {
+        Ok(StepResult::Refused {
+            failure,
+            is_open: true,
+        }) => Some(failure.message),
+        Ok(StepResult::Answer(_)) => None,
+        other => panic!("{other:?}"),
+    };
+    for (name, table, is_conflict) in [(1, "other", false), (3, "t", true)] {
+        let mut open = reading(name).await;
+        let mut holder = Open::begun(name + 1, &primary, database).await;
+        holder.run(&format!("INSERT INTO {table} VALUES (1)")).await;
+        let write = open.take(statement("INSERT INTO other VALUES (2)"));
+        let (written, _) = tokio::join!(write, holder.answered(Action::Commit));
+        let refused = refusal(written);
+        assert_eq!(
+            refused.is_some_and(|it| it.contains("changed a page")),
+            is_conflict
+        );
+        open.number += 1;
+        open.answered(Action::Commit).await;
+    }
+    let count = request(database, "SELECT count(*) FROM other", &[]);
+    assert_eq!(rows(&run(&primary, count).await.unwrap())[0][0], 2);
+
+    let restore = async |to| {
+        primary
+            .restore(database, Moment::Bookmark(to), None)
+            .await
+            .unwrap()
+    };
+    restore(created).await;
+    run(
+        &primary,
+        request(database, "INSERT INTO other VALUES (3)", &[]),
+    )
+    .await
+    .unwrap();
+    let open = reading(5).await;
+    restore(created).await;
+    let refused = refusal(open.take(statement("INSERT INTO t VALUES (2)")).await);
+    assert!(refused.is_some_and(|it| it.contains("was restored")));
     primary.stop().await;
 }
 

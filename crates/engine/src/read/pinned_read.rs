@@ -3,6 +3,7 @@
 //! It keeps one read connection, on the snapshot of its first statement. Writes continue, but the WAL cannot restart until it ends.
 //!
 //! If the client then writes, the transaction moves to the writing connection, which first replays [`PinnedRead::savepoints`].
+//! Its [`ReadSet`] tells whether it may, if others have committed meanwhile.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,6 +16,7 @@ use tidemark_protocol::{Position, Statement};
 use crate::database::{Database, read_error, run_on};
 use crate::error::ReadError;
 use crate::read::read_queue::ReadPermit;
+use crate::read::read_set::{Conflict, ReadSet};
 use crate::read::readers::Reader;
 use crate::sql::run_control::Control;
 
@@ -27,6 +29,7 @@ pub struct PinnedRead {
     reader: Option<Reader>,
     database: Arc<Database>,
     has_answered: bool,
+    is_tracked: bool,
     savepoints: Vec<Statement>,
 }
 
@@ -39,11 +42,13 @@ impl PinnedRead {
         loaded.map_err(|error| read_error(error, database.shared(), &control))?;
         reader.wal().unpin();
         reader.sql.take_savepoint_flag();
+        reader.sql.forget_header_reads();
         reader.sql.begin_read()?;
         Ok(Self {
             reader: Some(reader),
             database: Arc::clone(database),
             has_answered: false,
+            is_tracked: false,
             savepoints: Vec::new(),
         })
     }
@@ -52,6 +57,21 @@ impl PinnedRead {
     pub fn position(&self) -> Option<Position> {
         let reader = self.reader.as_ref().filter(|_| self.has_answered);
         Some(reader?.wal().pinned()?.position)
+    }
+
+    /// Notes the pages that the transaction reads, at the cost of an empty page cache. Call this before its first statement.
+    pub fn track(&mut self) {
+        self.is_tracked = true;
+    }
+
+    /// Returns what the transaction has read, if the client has seen any state. Statements that failed count too.
+    pub fn read_set(&self) -> Option<ReadSet> {
+        let (position, reader) = (self.position()?, self.reader.as_ref()?);
+        let pages = match reader.sql.has_read_header() {
+            true => Err(Conflict::Header),
+            false => reader.wal().pages_read(),
+        };
+        Some(ReadSet { position, pages })
     }
 
     /// Returns the memory of its reader's schema.
@@ -117,7 +137,11 @@ impl PinnedRead {
         let pinned = reader.wal().pinned();
         let pinned = match pinned {
             Some(pinned) => Ok(pinned.position),
-            None => reader.pin_and_load_schema(control),
+            None => reader.pin_and_load_schema(control).inspect(|_| {
+                if self.is_tracked {
+                    reader.wal().track_transaction();
+                }
+            }),
         };
         let ran = pinned.and_then(|position| {
             run_on(reader, shared, permit, statements, (control, true), sink).map(|()| position)

@@ -13,6 +13,7 @@ use tidemark_protocol::{PAGE_SIZE, PageNo, Seq};
 use crate::error::EngineError;
 use crate::ffi::{Code, VirtualWal};
 use crate::read::branch_view::StatePages;
+use crate::read::read_set::{self, Conflict};
 use crate::read::schema_pages::SchemaPages;
 use crate::read::snapshot::Snapshot;
 use crate::sabotage;
@@ -40,6 +41,8 @@ pub(crate) struct ReaderWal {
     schema_pages: Option<SchemaPages>,
     /// The pages that SQLite has asked for during a tracked read.
     tracked: Option<BTreeSet<PageNo>>,
+    /// The pages that SQLite has asked for since [`Self::track_transaction`]. It stops growing just above the most that are compared.
+    read_set: Option<BTreeSet<PageNo>>,
     /// A cache of verified pages, as each tracked read clears SQLite's own cache. `None` until one tracked read has run.
     verified: Option<BTreeMap<PageNo, Box<[u8; PAGE_SIZE]>>>,
 }
@@ -56,6 +59,7 @@ impl ReaderWal {
             schema_state: None,
             schema_pages: None,
             tracked: None,
+            read_set: None,
             verified: None,
         }
     }
@@ -97,7 +101,7 @@ impl ReaderWal {
 
     pub(crate) fn unpin(&mut self) {
         (self.pinned, self.snapshot, self.branch) = (None, None, None);
-        (self.was_read, self.verified) = (false, None);
+        (self.was_read, self.verified, self.read_set) = (false, None, None);
     }
 
     /// Whether the pinned state has the pages from which the connection loaded its schema.
@@ -140,6 +144,28 @@ impl ReaderWal {
         self.verified.get_or_insert_default();
         self.tracked.take().unwrap_or_default()
     }
+
+    /// Like [`Self::track`], until the snapshot is unpinned. SQLite must not have begun to read it. The empty cache also makes FTS5
+    /// forget what it has kept from earlier transactions.
+    pub(crate) fn track_transaction(&mut self) {
+        debug_assert!(!self.was_read, "the first reads would be missing");
+        (self.cached, self.read_set) = (None, Some(BTreeSet::new()));
+    }
+
+    /// Returns the schema's pages, and the hashes of all pages but the first that the transaction has read.
+    pub(crate) fn pages_read(&self) -> Result<(SchemaPages, Vec<(PageNo, u64)>), Conflict> {
+        let (Some(schema), Some(snapshot), Some(pages)) =
+            (&self.schema_pages, &self.snapshot, &self.read_set)
+        else {
+            return Err(Conflict::Untracked);
+        };
+        if pages.len() > read_set::PAGES_MAX {
+            return Err(Conflict::TooLarge);
+        }
+        let with_hash = |page: &PageNo| (*page, snapshot.known_hash(*page));
+        let others = pages.range(PageNo(2)..).map(with_hash);
+        Ok((schema.clone(), others.collect()))
+    }
 }
 
 impl VirtualWal for ReaderWal {
@@ -159,6 +185,11 @@ impl VirtualWal for ReaderWal {
     fn find_frame(&mut self, page: PageNo) -> u32 {
         if let Some(tracked) = &mut self.tracked {
             tracked.insert(page);
+        }
+        if let Some(pages) = &mut self.read_set
+            && pages.len() <= read_set::PAGES_MAX
+        {
+            pages.insert(page);
         }
         page.0
     }

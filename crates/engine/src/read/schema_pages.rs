@@ -14,7 +14,7 @@ use crate::state::connection_pool::HEADER_FIELDS;
 
 const FIRST: PageNo = PageNo(1);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SchemaPages {
     /// The hash of page 1 when it was last compared.
     first_hash: u64,

@@ -140,6 +140,7 @@ impl Sql {
             Pragma::DataVersion => {
                 // A transaction keeps the snapshot whose number it has seen.
                 self.read_schema();
+                self.has_read_header = true;
                 // SQLite begins at 1.
                 let version = run.options.seq.0 + 1;
                 text(format!("SELECT {version} AS data_version"))

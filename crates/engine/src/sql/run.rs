@@ -164,9 +164,11 @@ impl Sql {
             vacuum,
             pragma,
             volatile,
+            reads_header,
             ..
         } = *prepared.facts();
         self.ran_volatile |= volatile | pragma;
+        self.has_read_header |= reads_header;
         match run.options.access {
             Access::Write if analyzes && !sabotage::keeps_writer_statistics() => {
                 self.schema_change = SchemaChange::Outdated;

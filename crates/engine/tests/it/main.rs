@@ -33,6 +33,7 @@ mod migrations;
 mod mix;
 mod pinned;
 mod read_queue;
+mod read_sets;
 mod reads;
 mod rebuild;
 mod refusals;

@@ -5,9 +5,9 @@
 //!    [`read_transactions`].
 //! 3. The first statement pins a snapshot of all that was committed, and a majority then confirms that this node still
 //!    leads. Later reads see that snapshot and ask no other node. No write waits for them.
-//! 4. The first write waits for the [`write_lock`]. It gets the lock once all earlier proposals are applied. It fails if
-//!    anything was committed since its snapshot. If the transaction has read nothing yet, a majority confirms the leader
-//!    now.
+//! 4. The first write waits for the [`write_lock`]. It gets the lock once all earlier proposals are applied. It continues on the
+//!    newest state if that has all pages which it has read ([`tidemark_engine::ReadSet`]), and no restore lies between. Otherwise
+//!    the write fails. If the transaction has read nothing yet, a majority confirms the leader now.
 //! 5. Further steps run on the writer. Other writes to this database wait, each within its deadline. Readers, replicas
 //!    and other databases notice nothing.
 //! 6. COMMIT makes one transaction record and releases the lock. The record continues as any write does, at number 3 in

@@ -145,7 +145,12 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
                         .pin_reader(handle.database(), handle.uuid(), deadline)
                         .await
                     {
-                        Ok(reader) => Arc::new(Mutex::new(reader)),
+                        Ok(mut reader) => {
+                            if mode != Mode::Read {
+                                reader.pinned.track();
+                            }
+                            Arc::new(Mutex::new(reader))
+                        }
                         Err(failure) => return fail_step(step, failure),
                     }
                 }
@@ -227,12 +232,16 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         rights: Rights,
         run: Run,
     ) -> Result<StepOutcome, Failure> {
-        let read = step.position();
-        if let Err(failure) = check_unchanged(read, self.handle.database().position()) {
-            return fail_step(step, failure);
-        }
         let (after, reader) = (step.state().after, step.state().reader.as_deref());
         let savepoints = reader.map(|reader| reader.lock().pinned.savepoints().to_vec());
+        let mut read = reader.and_then(|reader| reader.lock().pinned.read_set());
+        let has_read = read.is_some();
+        // This only spares the wait for the lock. The check that counts is made under it.
+        if let Some(read) = &mut read
+            && let Err(failure) = check_unchanged(read, self.handle.database())
+        {
+            return fail_step(step, failure);
+        }
         let start = ReadPhase {
             number: self.number,
             read,
@@ -248,9 +257,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
             Err(failure) => return Err(failure),
         }
         // Confirm leadership, unless the transaction's first read has already done so.
-        if read.is_none()
-            && let Some(end) = outcome_if_unconfirmed(self.confirm_or_abandon().await)
-        {
+        if !has_read && let Some(end) = outcome_if_unconfirmed(self.confirm_or_abandon().await) {
             return Ok(end);
         }
         self.run_on_writer(rights, run).await

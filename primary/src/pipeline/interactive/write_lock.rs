@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidemark_engine::{Control, ExecuteError};
+use tidemark_engine::{Conflict, Control, Database, ExecuteError, ReadSet};
 use tidemark_host::Deadline;
 use tidemark_protocol::interactive::{Blocked, EndReason, Run};
 use tidemark_protocol::render::{AnswerShape, Rendered, Renderer, RowShape, ValueForm};
@@ -53,8 +53,8 @@ type Job = Box<dyn FnOnce(&mut Writer) + Send>;
 pub(crate) struct ReadPhase {
     /// The number expected on the transaction's next request.
     pub(crate) number: u32,
-    /// The position of the snapshot that the transaction has read. It must not continue on another state.
-    pub(crate) read: Option<Position>,
+    /// What the transaction has read. It must not continue on a state in which that differs.
+    pub(crate) read: Option<ReadSet>,
     /// The savepoint statements that the transaction has run.
     pub(crate) savepoints: Vec<Statement>,
 }
@@ -134,6 +134,8 @@ pub(crate) struct LockState {
     abandoned: u32,
     /// Recently ended transactions, with the reason to report to their clients.
     ended: VecDeque<(RequestId, EndReason)>,
+    /// The sequence number of the last restore that this writer has made.
+    pub(crate) restored: Seq,
 }
 
 impl LockState {
@@ -238,7 +240,7 @@ impl WriteLock<'_> {
     }
 
     /// Grants the lock or refuses it. Returns the request if proposals are still in flight.
-    fn grant(&mut self, request: LockRequest) -> Option<LockRequest> {
+    fn grant(&mut self, mut request: LockRequest) -> Option<LockRequest> {
         if request.granted.is_closed() {
             return None;
         }
@@ -249,7 +251,7 @@ impl WriteLock<'_> {
             return None;
         }
         let begun = self.writer.undecided.add(request.name);
-        let began = self.begin(&request);
+        let began = self.begin(&mut request);
         if began.is_ok() {
             debug_assert!(matches!(self.writer.lock.holder, Holder::None));
             let (now, open) = (Instant::now(), &self.writer.context.open);
@@ -274,11 +276,19 @@ impl WriteLock<'_> {
     }
 
     /// Begins SQLite's transaction, and sets the savepoints again that the client set while it only read.
-    fn begin(&mut self, request: &LockRequest) -> Result<Position, Failure> {
-        let (writer, start) = (&mut *self.writer, &request.start);
+    fn begin(&mut self, request: &mut LockRequest) -> Result<Position, Failure> {
+        let (writer, start) = (&mut *self.writer, &mut request.start);
         let limit = request.deadline.limit;
         writer.check_may_run(request.term)?;
-        check_unchanged(start.read, writer.owner.position())?;
+        if let Some(read) = &mut start.read {
+            // No proposal is in flight, so readers see the state on which the transaction continues.
+            debug_assert_eq!(writer.owner.tip(), writer.database.position());
+            let seen = read.position();
+            if seen.seq < writer.lock.restored && Some(seen) != writer.owner.position() {
+                return Err(busy(Conflict::Restore));
+            }
+            check_unchanged(read, &writer.database)?;
+        }
         let control = Control::until(request.deadline.expires.into_std());
         let began = writer.owner.begin(&control);
         began.map_err(|error| writer.failure(error, limit))?;
@@ -530,17 +540,20 @@ pub(crate) fn overdue(
     })
 }
 
-/// Fails with `SQLITE_BUSY_SNAPSHOT` if a transaction that is about to write has read a stale snapshot.
-pub(crate) fn check_unchanged(
-    read: Option<Position>,
-    newest: Option<Position>,
-) -> Result<(), Failure> {
-    if read.is_none() || read == newest || sabotage::writes_on_old_states() {
-        return Ok(());
+/// Fails with `SQLITE_BUSY_SNAPSHOT` if something has changed that a transaction has read before its first write.
+pub(crate) fn check_unchanged(read: &mut ReadSet, database: &Database) -> Result<(), Failure> {
+    match sabotage::writes_on_old_states() {
+        true => Ok(()),
+        false => read.check(database).map_err(busy),
     }
-    let text = "database is locked: SQLITE_BUSY (extended: SQLITE_BUSY_SNAPSHOT): something was committed since this \
-                transaction first read; roll it back and repeat it";
-    Err(Failure::new(FailureKind::Sql, text))
+}
+
+fn busy(conflict: Conflict) -> Failure {
+    let text = format!(
+        "database is locked: SQLITE_BUSY (extended: SQLITE_BUSY_SNAPSHOT): {conflict}; roll it back and repeat it, or begin \
+         it with BEGIN IMMEDIATE"
+    );
+    Failure::new(FailureKind::Sql, text)
 }
 
 /// The answer of a step that has no statements.

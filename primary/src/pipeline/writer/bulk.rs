@@ -44,6 +44,9 @@ impl Writer {
             let answer = writer.owner.tip().map(answer).unwrap_or_default();
             let read = |page, into: &mut _| past.page(page, into);
             let transaction = writer.owner.restore(past.hashes(), read, &stamp, &answer)?;
+            if let Some(transaction) = &transaction {
+                writer.lock.restored = transaction.header().next.seq;
+            }
             let rendered = Rendered {
                 results: answer.into(),
                 ..Rendered::default()

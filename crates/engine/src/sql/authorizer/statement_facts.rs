@@ -57,6 +57,8 @@ pub(crate) struct StatementFacts {
     pub(crate) begins: Option<bool>,
     /// The statement's result may change even if the pages that it reads do not.
     pub(crate) volatile: bool,
+    /// The statement may read the file's header, or describe the file as a whole.
+    pub(crate) reads_header: bool,
     /// What the time of the statement's slowest step depends on.
     pub(crate) step: StepCost,
     /// What the statement does to the tables of vector indexes.
@@ -69,6 +71,7 @@ impl StatementFacts {
         self.vectors.note(action, self.schema);
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
+        self.reads_header |= volatility::reads_file(action);
         self.temporary |= action.writes_temp();
         // The action of a foreign key does not count as indirect, but it comes after the statement's own.
         self.targets_temporary |=
@@ -100,6 +103,11 @@ impl StatementFacts {
             c::SQLITE_PRAGMA if self.pragma => {
                 let pragma = pragmas::find(action.first.unwrap_or_default());
                 self.schema |= matches!(pragma, Pragma::Header) && action.second.is_some();
+                self.reads_header |= !matches!(pragma, Pragma::Setting(_))
+                    && !among(
+                        &volatility::SCHEMA_PRAGMAS,
+                        action.first.unwrap_or_default(),
+                    );
                 if verdict == Verdict::Ignore {
                     self.ignored_pragma = Some((pragma, action.second.map(str::to_owned)));
                 }

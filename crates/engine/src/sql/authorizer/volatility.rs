@@ -16,13 +16,16 @@ const FUNCTIONS: [&str; 8] = [
     "uuid7",
 ];
 
-/// Volatile virtual tables. A vector search starts at a random row; the others describe the file or the connection.
-const TABLES: [&str; 4] = ["vector_top_k", "dbstat", "sqlite_dbpage", "sqlite_stmt"];
+/// A vector search starts at a random row, and the other table describes the connection.
+const TABLES: [&str; 2] = ["vector_top_k", "sqlite_stmt"];
+
+/// Virtual tables that describe the file.
+const FILE_TABLES: [&str; 2] = ["dbstat", "sqlite_dbpage"];
 
 const PRAGMA_TABLE: &str = "pragma_";
 
 /// PRAGMAs whose result depends only on the schema.
-const SCHEMA_PRAGMAS: [&str; 7] = [
+pub(super) const SCHEMA_PRAGMAS: [&str; 7] = [
     "foreign_key_list",
     "index_info",
     "index_list",
@@ -33,15 +36,21 @@ const SCHEMA_PRAGMAS: [&str; 7] = [
 ];
 
 pub(super) fn is_volatile(action: &Action<'_>) -> bool {
-    let table = action.first.unwrap_or_default();
     match action.code {
         c::SQLITE_FUNCTION => FUNCTIONS.contains(&action.second.unwrap_or_default()),
-        c::SQLITE_READ => match table.split_at_checked(PRAGMA_TABLE.len()) {
+        c::SQLITE_READ => among(&TABLES, action.first.unwrap_or_default()) || reads_file(action),
+        _ => false,
+    }
+}
+
+/// Whether the action reads a table that may show the file's header or layout.
+pub(super) fn reads_file(action: &Action<'_>) -> bool {
+    let table = action.first.unwrap_or_default();
+    action.code == c::SQLITE_READ
+        && match table.split_at_checked(PRAGMA_TABLE.len()) {
             Some((start, name)) if start.eq_ignore_ascii_case(PRAGMA_TABLE) => {
                 !among(&SCHEMA_PRAGMAS, name)
             }
-            _ => among(&TABLES, table),
-        },
-        _ => false,
-    }
+            _ => among(&FILE_TABLES, table),
+        }
 }
