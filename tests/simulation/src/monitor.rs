@@ -50,8 +50,10 @@ struct State {
     owners: Owners,
     /// The hosts of replaced or outdated voters. Their terms and states are not compared with the cell's.
     old: BTreeSet<String>,
-    /// The UUIDs of the databases whose replication a client has turned off and on.
-    refetched: BTreeSet<String>,
+    /// For each UUID, how often a client has turned its database's replication off and on.
+    refetched: BTreeMap<String, usize>,
+    /// For each replica and database, how often its copy has gone back.
+    went_back: BTreeMap<(String, DatabaseId), usize>,
     /// Whether the clients have ended.
     is_resting: bool,
     /// The checksum of each state.
@@ -116,7 +118,7 @@ impl Monitor {
 
     /// Replicas will drop their copies of this database, and fetch new ones.
     pub(crate) fn expect_new_copies(&self, uuid: &str) {
-        self.lock().refetched.insert(uuid.to_owned());
+        *self.lock().refetched.entry(uuid.to_owned()).or_default() += 1;
     }
 
     pub(crate) fn saw_cell(&self, cell: CellId) {
@@ -262,15 +264,10 @@ impl State {
         }
         for old in &before.databases {
             let new = status.databases.iter().find(|new| new.uuid == old.uuid);
-            // A refetched copy starts empty, and may then pass through all states that the feed has. The clients' checks would catch
-            // a read of the empty state, or of one that is older than the read has asked for.
-            let was_dropped =
-                status.role == Role::Replica && self.refetched.contains(&old.uuid.to_string());
-            // A copy that was closed after a disk error also appears empty.
+            // A copy that was dropped, or closed after a disk error, appears empty.
             let may_be_empty = self.drops_copies || self.refused.contains(host);
-            let is_fetched_anew = |it: &&DatabaseStatus| {
-                was_dropped || (may_be_empty && it.position.seq == Seq::ZERO)
-            };
+            let is_fetched_anew =
+                |it: &&DatabaseStatus| may_be_empty && it.position.seq == Seq::ZERO;
             // A copy at no known position serves nothing until the log repairs it, and reports its last checkpoint. Before it was
             // opened, it reported the manifest's position, which a synced WAL may have taken further.
             let is_unidentified = |it: &&DatabaseStatus| {
@@ -280,7 +277,14 @@ impl State {
                 && !new.position.reached(&old.position)
             {
                 let (id, new, old) = (old.uuid, new.position, old.position);
-                return Err(format!("database {id} is at {new} after {old}"));
+                // A refetched copy starts empty, and may then pass through all states that the feed has. The clients' checks would
+                // catch a read of the empty state, or of one that is older than the read has asked for.
+                let drops = self.refetched.get(&id.to_string()).copied().unwrap_or(0);
+                let went_back = self.went_back.entry((host.to_owned(), id)).or_default();
+                *went_back += 1;
+                if status.role != Role::Replica || *went_back > drops {
+                    return Err(format!("database {id} is at {new} after {old}"));
+                }
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 use tidemark_protocol::{FailureKind, PAGE_SIZE};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Client;
 use super::past::bookmark_in;
@@ -24,7 +24,7 @@ use crate::sql::{Generator, first_migration};
 use crate::{Violation, ensure};
 
 /// How long the home may list a database that another cell has deleted.
-const NOTICE_SECONDS_MAX: u32 = 120;
+const NOTICE_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// A client with this many databases deletes one before it makes another.
 const DATABASES_MAX: usize = 3;
@@ -350,10 +350,8 @@ impl Client<'_> {
         let is_deleted_elsewhere =
             |it: &Value| it["cell"] != 0 && living.iter().all(|known| it["uuid"] != *known.uuid);
         let mut listed = self.demand(&request).await?;
-        for _ in 0..NOTICE_SECONDS_MAX {
-            if !items(&listed).filter(is_certain).any(is_deleted_elsewhere) {
-                break;
-            }
+        let late = Instant::now() + NOTICE_DELAY_MAX;
+        while Instant::now() < late && items(&listed).filter(is_certain).any(is_deleted_elsewhere) {
             sleep(Duration::from_secs(1)).await;
             listed = self.demand(&request).await?;
         }
