@@ -2,8 +2,11 @@
 //!
 //! Attributes follow a database to another cell. After a deletion they are kept for as long as the deletion is on record.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use crate::connection_state::TokenTag;
 use crate::id::DatabaseId;
 use crate::reads::Reads;
 use crate::rights::{Right, Rights};
@@ -100,9 +103,18 @@ pub struct Attributes {
     /// For a database whose file has been above its size limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oversize: Option<Oversize>,
+    /// The tags of the tokens that have sent `PRAGMA foreign_keys=OFF` by itself, and no `ON` since. Each has the time of its
+    /// PRAGMA, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub foreign_keys_off: BTreeMap<String, u64>,
 }
 
 impl Attributes {
+    /// Whether [`Self::foreign_keys_off`] lists this token.
+    pub fn has_foreign_keys_off(&self, token: TokenTag) -> bool {
+        !self.foreign_keys_off.is_empty() && self.foreign_keys_off.contains_key(&token.to_string())
+    }
+
     /// Returns the database that this one began as a branch or a copy of.
     pub fn parent(&self) -> Option<DatabaseId> {
         self.ancestors.last().copied().or(self.template)
@@ -142,6 +154,7 @@ impl Attributes {
     pub fn of_undeleted(&self, uuid: DatabaseId) -> Self {
         Self {
             first_uuid: self.first_uuid.or(Some(uuid)),
+            foreign_keys_off: BTreeMap::new(),
             ..self.clone()
         }
     }

@@ -21,7 +21,14 @@ pub struct ConnectionState {
     pub counters: Counters,
     /// The PRAGMAs that differ from their defaults, by name. The engine ignores names that it does not know.
     pub settings: BTreeMap<String, i64>,
+    /// The client's token, if an earlier `PRAGMA foreign_keys=OFF` under it may count for this connection. Answers leave it out.
+    pub token: Option<TokenTag>,
 }
+
+/// A short hash that tells the tokens of one database apart. All nodes compute the same one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, derive_more::Display)]
+#[display("{_0:08x}")]
+pub struct TokenTag(pub u32);
 
 /// The values of SQLite's functions of the same names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

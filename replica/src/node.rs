@@ -8,9 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tidemark_catalogue::count_commits;
 use tidemark_engine::VERIFY_TIMEOUT;
-use tidemark_protocol::attributes::Restrictions;
+use tidemark_protocol::attributes::{Attributes, Restrictions};
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::cluster::CommitScope;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::lease::Ticket;
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, Integrity, ListDatabases, NodeStatus,
@@ -226,6 +227,13 @@ impl Names for Replica {
         listed(&self.state, database, |it| it.attributes.reads)
             .or_else(|| self.state.demand.attribute(database, |it| it.reads))
             .map_or(Reads::Fresh, Option::unwrap_or_default)
+    }
+
+    fn has_foreign_keys_off(&self, database: DatabaseId, token: TokenTag) -> bool {
+        let has = |it: &Attributes| it.has_foreign_keys_off(token);
+        listed(&self.state, database, |it| has(&it.attributes))
+            .or_else(|| self.state.demand.attribute(database, has))
+            .unwrap_or_default()
     }
 
     fn has_catalogue(&self) -> bool {

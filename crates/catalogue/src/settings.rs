@@ -222,6 +222,12 @@ pub fn set_oversize(database: LocalId, oversize: Option<Oversize>) -> [Statement
     patch_attributes(database, &serde_json::json!({ "oversize": oversize }))
 }
 
+/// Returns the statements that list a token's tag in a database's `foreign_keys_off`, or remove it if there is no time.
+pub fn set_foreign_keys_off(database: LocalId, tag: &str, at_ms: Option<u64>) -> [Statement; 2] {
+    let patch = serde_json::json!({ "foreign_keys_off": { tag: at_ms } });
+    patch_attributes(database, &patch)
+}
+
 /// Returns the statements that merge `patch` into a database's attributes. A null in it removes the field.
 fn patch_attributes(database: LocalId, patch: &serde_json::Value) -> [Statement; 2] {
     let sql = "UPDATE settings SET value = json_patch(value, ?) WHERE key = ?";

@@ -184,11 +184,15 @@ pub enum ExecuteError {
     #[error("the deadline passed while statements were running")]
     Deadline,
     /// The transaction changed too many pages to be replicated.
-    #[error("transaction of {bytes} bytes or more exceeds the limit of {max}")]
+    #[error("transaction of {bytes} bytes or more exceeds the limit of {max}{}", advice(.vector_index.as_deref()))]
     TooLarge {
         /// The size of the transaction when it was aborted.
         bytes: usize,
         max: usize,
+        /// The index of the SQL string that was running, unless the commit failed.
+        text: Option<usize>,
+        /// A vector index that its statement was writing.
+        vector_index: Option<String>,
     },
     /// The owner's [`Admission`](crate::Admission) refused the transaction.
     #[error(transparent)]
@@ -204,6 +208,27 @@ pub enum ExecuteError {
     Damaged { database: LocalId },
     #[error(transparent)]
     Storage(#[from] EngineError),
+}
+
+impl ExecuteError {
+    pub(crate) fn too_large(bytes: usize, max: usize) -> Self {
+        Self::TooLarge {
+            bytes,
+            max,
+            text: None,
+            vector_index: None,
+        }
+    }
+}
+
+fn advice(vector_index: Option<&str>) -> String {
+    vector_index.map_or_else(String::new, |index| {
+        format!(
+            ", and is rolled back. For each row, the vector index {index} stores the vectors of all its neighbours. Write fewer \
+             rows in one transaction, or create the index with smaller blocks: libsql_vector_idx(COLUMN, \
+             'compress_neighbors=float8', 'max_neighbors=20')"
+        )
+    })
 }
 
 /// Transactions could not be applied. None of them was.

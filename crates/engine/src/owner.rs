@@ -411,7 +411,7 @@ impl Owner {
             self.sql.begin_write().map_err(RunError::Storage)?;
         }
         self.sql.forget_last_transaction();
-        let wal = Arc::clone(&self.wal);
+        let (wal, admission) = (Arc::clone(&self.wal), self.admission.clone());
         let options = RunOptions {
             access: Access::Write,
             rules,
@@ -420,7 +420,8 @@ impl Owner {
             pages,
             seq,
             before_statement: &|| release_savepoints(&wal),
-            has_drop_protection: &self.drop_protection(),
+            admission: admission.as_deref(),
+            is_too_large: &|unwritten| is_too_large(&wal, unwritten),
             stays_open: false,
         };
         script.create_sequence_table(self.sql.connection(), rights)?;
@@ -527,8 +528,7 @@ impl Owner {
                 if let TransactionError::Room { reason } = error {
                     return Err(self.spill_error(io::Error::other(reason)));
                 }
-                let max = RECORD_BYTES_MAX;
-                return Err(ExecuteError::TooLarge { bytes, max });
+                return Err(ExecuteError::too_large(bytes, RECORD_BYTES_MAX));
             }
         };
         self.changes.push_back(change);
@@ -615,7 +615,15 @@ impl Owner {
             return damaged;
         }
         if let Some((bytes, max)) = too_large {
-            return ExecuteError::TooLarge { bytes, max };
+            return ExecuteError::TooLarge {
+                bytes,
+                max,
+                text: match error {
+                    RunError::Sql(error) => error.text,
+                    _ => None,
+                },
+                vector_index: self.sql.take_large_index(),
+            };
         }
         match error {
             RunError::Forbidden { right } => ExecuteError::Forbidden { right },
@@ -670,6 +678,10 @@ fn release_savepoints(wal: &Mutex<Overlay>) {
     if let Ok(mut wal) = wal.lock() {
         wal.release_savepoints();
     }
+}
+
+fn is_too_large(wal: &Mutex<Overlay>, unwritten: usize) -> bool {
+    wal.lock().is_ok_and(|mut wal| wal.is_too_large(unwritten))
 }
 
 #[cfg(test)]

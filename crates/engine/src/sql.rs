@@ -19,6 +19,7 @@ mod client_state;
 mod compile;
 mod double_quotes;
 mod drop_check;
+mod earlier_pragma;
 mod errors;
 mod foreign_keys;
 mod internal;
@@ -34,6 +35,7 @@ mod search_caches;
 pub(crate) mod sql_buffer;
 mod table_drops;
 mod temporary;
+mod transaction_size;
 mod vectors;
 mod view_depth;
 
@@ -48,6 +50,7 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 use self::drop_check::DropCheck;
+pub use self::earlier_pragma::EarlierPragma;
 use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
 pub use self::purpose::Purpose;
@@ -58,6 +61,7 @@ use self::temporary::HAD_TEMPORARY;
 pub(crate) use self::vectors::{VECTOR_INDEX, Vacuum, VectorChanges};
 use crate::error::{EngineError, SqlError};
 use crate::ffi::{Connection, Prepared};
+use crate::owner::Admission;
 use crate::sql::authorizer::Policy;
 use crate::sql::cache_metrics::PendingMetrics;
 use crate::sql::run_control::Control;
@@ -90,8 +94,10 @@ pub(crate) struct RunOptions<'a> {
     pub(crate) seq: Seq,
     /// Called before each statement, when none runs and there is no savepoint.
     pub(crate) before_statement: &'a dyn Fn(),
-    /// Returns whether the database refuses a transaction in which dropping a table costs rows of another.
-    pub(crate) has_drop_protection: &'a dyn Fn() -> bool,
+    /// Knows the database's settings for dropping tables.
+    pub(crate) admission: Option<&'a dyn Admission>,
+    /// Returns whether the transaction is too large for a record, if it had so many more bytes than SQLite has written out.
+    pub(crate) is_too_large: &'a dyn Fn(usize) -> bool,
     /// The transaction stays open after the statements, and may have savepoints.
     pub(crate) stays_open: bool,
 }
@@ -107,7 +113,8 @@ impl<'a> RunOptions<'a> {
             pages: 0,
             seq: Seq::ZERO,
             before_statement: &|| (),
-            has_drop_protection: &|| false,
+            admission: None,
+            is_too_large: &|_| false,
             stays_open: false,
         }
     }
@@ -169,6 +176,8 @@ pub(crate) struct Sql {
     purpose: Purpose,
     /// The check of this transaction's `DROP TABLE` statements, once it has begun.
     drop_check: Option<Box<DropCheck>>,
+    /// The vector index that a statement was writing when the transaction ran out of room.
+    large_index: Option<String>,
     cache_kib: u32,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
@@ -230,6 +239,7 @@ impl Sql {
             has_changed_schema: false,
             purpose: Purpose::default(),
             drop_check: None,
+            large_index: None,
             cache_kib,
             loaded_schema_bytes: None,
             schema_change: SchemaChange::None,
@@ -270,7 +280,7 @@ impl Sql {
     /// Forgets the last transaction's savepoints, purpose and dropped tables. Call this when a transaction has begun.
     pub(crate) fn forget_last_transaction(&mut self) {
         (self.has_savepoints, self.purpose) = (false, Purpose::default());
-        self.drop_check = None;
+        (self.drop_check, self.large_index) = (None, None);
     }
 
     /// Returns what the statements of the last transaction were for.
@@ -339,11 +349,15 @@ impl Sql {
         let had_temporary = client
             .as_ref()
             .is_some_and(|state| state.settings.contains_key(HAD_TEMPORARY));
+        let token = client.as_ref().and_then(|state| state.token);
         if let Some(state) = client {
             self.apply_client_state(state).map_err(RunError::Storage)?;
         }
         self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
+        if let (Some(admission), Some(token)) = (options.admission, token) {
+            run.earlier_pragma = admission.earlier_pragma(token);
+        }
         let count = texts.len();
         let result = texts
             .enumerate()

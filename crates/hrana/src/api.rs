@@ -9,6 +9,7 @@ use tidemark_gateway::routing::{Entry, Listed, get, list, post, router_of};
 use tidemark_gateway::{Api, DirectAnswer, Gateway, GatewayConfig};
 
 use crate::bookmark_cache::BookmarkCache;
+use crate::foreign_keys::RecentlyOff;
 use crate::handlers::{self, Form};
 use crate::{dump, embedded};
 
@@ -21,6 +22,7 @@ pub(crate) struct HranaGateway {
     #[deref]
     gateway: Arc<Gateway>,
     pub(crate) bookmarks: BookmarkCache,
+    pub(crate) recently_off: RecentlyOff,
 }
 
 /// Starts Hrana on a gateway.
@@ -28,6 +30,7 @@ pub fn start(gateway: &Arc<Gateway>, _: &GatewayConfig) -> Arc<dyn Api> {
     Arc::new(HranaGateway {
         gateway: Arc::clone(gateway),
         bookmarks: BookmarkCache::default(),
+        recently_off: RecentlyOff::default(),
     })
 }
 

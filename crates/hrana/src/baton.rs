@@ -91,8 +91,11 @@ impl StreamState {
         if self.keyless {
             settings.insert(FOREIGN_KEYS.to_owned(), 0);
         }
-        let counters = self.counters;
-        ConnectionState { counters, settings }
+        ConnectionState {
+            counters: self.counters,
+            settings,
+            token: None,
+        }
     }
 
     /// Stores the connection's counters and PRAGMA settings that the node returned with a result.

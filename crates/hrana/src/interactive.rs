@@ -152,7 +152,7 @@ impl Stream<'_> {
             statements,
             shape: shape.into(),
             form: self.options.form,
-            connection: self.state.connection(),
+            connection: self.connection(),
         })
     }
 

@@ -23,6 +23,7 @@ use tidemark_router::{Attempt, Routable};
 use super::address::with_db_in_path;
 use super::baton::{self, Baton};
 use super::classify::{Kind, certainly_reads, only_statement};
+use super::foreign_keys::ForeignKeys;
 use super::refusal::refusal;
 use super::resume_after_move;
 use super::run_requests::{cursor_answer, perform, pipeline_answer, write};
@@ -115,7 +116,11 @@ impl Routable for RoutedJob<'_> {
                 let usual = job.contract(database, options, key, self.trusts_bookmarks);
                 stream.options.read = at_least.map_or(usual, |it| job.raise(usual, it, database));
             }
-            match job.answer(&mut stream).await {
+            let mut answered = job.answer(&mut stream).await;
+            if stream.foreign_keys != ForeignKeys::Nothing && answered.is_ok() {
+                answered = Box::pin(stream.report_foreign_keys()).await.and(answered);
+            }
+            match answered {
                 Ok(reply) => {
                     stream.is_mid_step = false;
                     if let Some(seen) = stream.seen

@@ -31,6 +31,7 @@ mod bookmark_cache;
 mod classify;
 mod dump;
 mod embedded;
+mod foreign_keys;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handlers;

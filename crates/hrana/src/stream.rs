@@ -20,8 +20,8 @@ use tidemark_protocol::render::{AnswerLimit, RowShape};
 use tidemark_protocol::sql::{begins_with_write, head, only_reads};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Right,
-    Statement, Why, headers,
+    Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
+    headers,
 };
 use tidemark_router::outcome::await_outcome;
 
@@ -29,6 +29,7 @@ use super::arguments::bind;
 use super::batch::{DONE, Outcome};
 use super::baton::{Open, StreamState};
 use super::classify::{Kind, only_statement, statements};
+use super::foreign_keys::ForeignKeys;
 use super::refusal::{of_statement, refusal};
 use super::results::{replay_counters, split_results, without_rows};
 use super::resume_after_move::statements_done;
@@ -126,6 +127,7 @@ pub(super) struct Stream<'r> {
     pub(super) changed: bool,
     pub(super) delivered: Option<Delivered>,
     pub(super) lease: Option<LeaseNote>,
+    pub(super) foreign_keys: ForeignKeys,
     /// The index of the current request in the pipeline, and of the current statement in its batch or text.
     pub(super) place: (usize, usize),
     bytes: usize,
@@ -155,6 +157,7 @@ impl<'r> Stream<'r> {
             changed: false,
             delivered: None,
             lease: None,
+            foreign_keys: ForeignKeys::Nothing,
             place: (0, 0),
             bytes: 0,
         }
@@ -250,6 +253,7 @@ impl<'r> Stream<'r> {
                 // SQLite ignores `PRAGMA foreign_keys` within a transaction.
                 if !is_open {
                     self.state.keyless = !enforced;
+                    self.foreign_keys.set(enforced);
                 }
                 Ok(known(EMPTY_RESULT))
             }
@@ -300,17 +304,19 @@ impl<'r> Stream<'r> {
             return self.run_separately(&sql).await;
         }
         // Only the writer runs a script, so that needs the right to write even if it only reads.
-        let may_write = self.caller.rights(self.database).has(Right::Write);
         let writes = || statements(&sql).any(|it| begins_with_write(&sql[it.start..it.end]));
-        if !(may_write && self.caller.check_may_change().is_ok() || writes()) {
+        if !(self.caller.may_write(self.database) || writes()) {
             return self.run_separately(&sql).await;
         }
         let mut open = false;
         let mut has_work = false;
-        let mut keyless = self.state.keyless;
+        let (mut keyless, mut foreign_keys) = (self.state.keyless, self.foreign_keys);
         for one in statements(&sql) {
             match one.kind {
-                Kind::Plain => has_work = true,
+                Kind::Plain => {
+                    has_work = true;
+                    foreign_keys.run(&sql[one.start..one.end]);
+                }
                 Kind::Begin(_) if open => return Ok(Err(nested_begin())),
                 Kind::Begin(Mode::Read) => return self.run_separately(&sql).await,
                 Kind::Begin(_) => open = true,
@@ -320,7 +326,10 @@ impl<'r> Stream<'r> {
                 Kind::Rollback | Kind::Savepoint | Kind::Vacuum => {
                     return self.run_separately(&sql).await;
                 }
-                Kind::ForeignKeys(enforced) if !open => keyless = !enforced,
+                Kind::ForeignKeys(enforced) if !open => {
+                    keyless = !enforced;
+                    foreign_keys.set(enforced);
+                }
                 // These PRAGMAs have no effect in a script.
                 Kind::ForeignKeys(_) | Kind::JournalMode => {}
             }
@@ -335,7 +344,7 @@ impl<'r> Stream<'r> {
                 return Ok(Err(failed.refusal));
             }
         }
-        self.state.keyless = keyless;
+        (self.state.keyless, self.foreign_keys) = (keyless, foreign_keys);
         Ok(Ok(()))
     }
 
@@ -410,6 +419,9 @@ impl<'r> Stream<'r> {
             let failure = Failure::from(AnswerLimit::Bytes { max });
             return Ok(Err(self.record_failure(&failure)));
         }
+        for statement in &statements {
+            self.foreign_keys.run(&statement.sql);
+        }
         if self.state.open.is_some() {
             return self.run_in_transaction(statements, shape).await;
         }
@@ -423,7 +435,7 @@ impl<'r> Stream<'r> {
             Err(failure) => return Err(Stop::Failed(failure)),
         };
         (execute.shape, execute.rules) = (shape.into(), rules);
-        execute.connection = Some(self.state.connection());
+        execute.connection = Some(self.connection());
         match await_outcome(execute.call.limit, caller.execute(execute)).await {
             Ok(Executed::Answer(answer)) => {
                 gateway.count_query(self.database, &query, &answer);

@@ -5,6 +5,7 @@ use tidemark_catalogue::databases::{self, require_owned};
 use tidemark_catalogue::outbox::note_deleted_by;
 use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
 use tidemark_protocol::attributes::Oversize;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
@@ -13,6 +14,9 @@ use tidemark_protocol::{DatabaseId, Failure, LocalId, Reads, RequestId, Statemen
 use super::Leader;
 use crate::catalogue::describe;
 use crate::pipeline::WriteResult;
+
+/// The most tokens that a database lists for their `PRAGMA foreign_keys=OFF`. Some never send `ON`, so the oldest makes room.
+const FOREIGN_KEYS_OFF_MAX: usize = 32;
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -158,6 +162,39 @@ impl Leader<'_> {
         let mut statements = vec![require_owned(database), databases::touch(database)];
         statements.extend(settings::set_oversize(database, Some(oversize)));
         self.write_catalogue(statements, None).await?;
+        self.catalogue.refresh_after_write().await
+    }
+
+    /// Notes a token's `PRAGMA foreign_keys` for its other connections: see `pipeline::earlier_pragmas`.
+    pub(crate) async fn note_foreign_keys(
+        &self,
+        uuid: DatabaseId,
+        token: TokenTag,
+        are_on: bool,
+    ) -> Result<(), Failure> {
+        let catalogue = self.catalogue.require()?;
+        let database = catalogue.local(uuid);
+        let entry = catalogue.owned(database);
+        let attributes = &entry.ok_or_else(|| Failure::no_database(uuid))?.attributes;
+        let is_listed = attributes.has_foreign_keys_off(token);
+        if !are_on {
+            let sender = (self.term, database, token);
+            self.context.earlier_pragmas.turn_off(sender, is_listed);
+        }
+        if is_listed != are_on {
+            return Ok(());
+        }
+        let (tag, at_ms) = (token.to_string(), (!are_on).then(|| self.now_ms()));
+        let mut statements = vec![databases::touch(database)];
+        statements.extend(settings::set_foreign_keys_off(database, &tag, at_ms));
+        let mut listed = Vec::from_iter(&attributes.foreign_keys_off);
+        listed.sort_by_key(|(_, at_ms)| std::cmp::Reverse(**at_ms));
+        for (oldest, _) in listed.into_iter().skip(FOREIGN_KEYS_OFF_MAX - 1) {
+            statements.extend(settings::set_foreign_keys_off(database, oldest, None));
+        }
+        drop(catalogue);
+        self.write_if_owned((database, uuid), statements, None)
+            .await?;
         self.catalogue.refresh_after_write().await
     }
 

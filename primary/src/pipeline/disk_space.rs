@@ -15,9 +15,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_consensus::{Consensus, LogIndex, MemberStatus};
-use tidemark_engine::{Admission, Growth, UsedPages};
+use tidemark_engine::{Admission, EarlierPragma, Growth, UsedPages};
 use tidemark_host::Space;
 use tidemark_protocol::cell::VoterFreeSpace;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::{Failure, LocalId, NodeId};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -340,6 +341,18 @@ impl Admission for DatabaseAdmission {
         let catalogue = self.context.catalogue.read();
         let entry = catalogue.as_ref().and_then(|it| it.get(self.database));
         entry.is_some_and(|it| it.attributes.restrictions.drop_protection)
+    }
+
+    fn earlier_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
+        let catalogue = self.context.catalogue.read();
+        let entry = catalogue.as_ref()?.get(self.database)?;
+        if !entry.attributes.has_foreign_keys_off(token) {
+            return None;
+        }
+        drop(catalogue);
+        // Without a term, the transaction cannot commit.
+        let sender = (self.context.term()?, self.database, token);
+        Some(self.context.earlier_pragmas.get(sender))
     }
 
     fn is_above_limit(&self, pages: u32) -> bool {

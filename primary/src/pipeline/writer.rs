@@ -731,7 +731,10 @@ fn execute_failure(error: ExecuteError, database: DatabaseId, limit: Duration) -
         ExecuteError::Storage(error @ EngineError::Poisoned { .. }) => {
             Failure::unavailable(storage_failure(&error, database).message).retry_after(RETRY_DELAY)
         }
-        error @ ExecuteError::TooLarge { .. } => Failure::too_large(error.to_string()),
+        ExecuteError::TooLarge { text, .. } => Failure {
+            text,
+            ..Failure::too_large(error.to_string())
+        },
         error @ ExecuteError::Backlog { .. } => {
             Failure::overloaded(error.to_string()).retry_after(RETRY_DELAY)
         }

@@ -14,6 +14,7 @@ use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::CommitScope;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases,
@@ -21,7 +22,7 @@ use tidemark_protocol::node::{
 };
 use tidemark_protocol::{
     Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
-    Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Sql,
+    Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Sql, Why,
 };
 use tokio::time::sleep;
 
@@ -101,6 +102,26 @@ impl Sql for Primary {
     fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         if let Some(handle) = self.databases.get(self.catalogue.local(database)) {
             handle.abandon(transaction);
+        }
+    }
+
+    async fn note_foreign_keys(
+        &self,
+        call: Call,
+        database: DatabaseId,
+        token: TokenTag,
+        are_on: bool,
+    ) -> Result<Option<Why>, Failure> {
+        self.resources.check_rejoined()?;
+        let (deadline, forward) = (Deadline::of(&call), || self.tracker.forward().map(Some));
+        let Some(leader) = self.await_leader(Some(deadline)).await else {
+            return forward();
+        };
+        let noted = within(deadline, leader.note_foreign_keys(database, token, are_on)).await?;
+        match leader.release(Pending::unconfirmed(noted), &call).await {
+            Ok(_) => Ok(None),
+            Err(LeaderError::NotLeading) => forward(),
+            Err(LeaderError::Failed(failure)) => Err(failure),
         }
     }
 }
@@ -251,6 +272,12 @@ impl Names for Primary {
         let catalogue = self.context.catalogue.read();
         let entry = catalogue.as_ref().and_then(|it| it.get(it.local(database)));
         entry.map_or(Reads::Fresh, |it| it.attributes.reads.unwrap_or_default())
+    }
+
+    fn has_foreign_keys_off(&self, database: DatabaseId, token: TokenTag) -> bool {
+        let catalogue = self.context.catalogue.read();
+        let entry = catalogue.as_ref().and_then(|it| it.get(it.local(database)));
+        entry.is_some_and(|it| it.attributes.has_foreign_keys_off(token))
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

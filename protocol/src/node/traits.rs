@@ -14,6 +14,7 @@ use super::{
 };
 use crate::attributes::Restrictions;
 use crate::cluster::CommitScope;
+use crate::connection_state::TokenTag;
 use crate::contract::Why;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
@@ -42,6 +43,18 @@ pub trait Sql: Send + Sync {
     /// Rolls back an interactive transaction that no client can continue.
     fn abandon(&self, database: DatabaseId, transaction: RequestId) {
         let _ = (database, transaction);
+    }
+
+    /// Notes that a token has set `PRAGMA foreign_keys` without using it. Only the leader can, and another node returns why not.
+    async fn note_foreign_keys(
+        &self,
+        call: Call,
+        database: DatabaseId,
+        token: TokenTag,
+        are_on: bool,
+    ) -> Result<Option<Why>, Failure> {
+        let _ = (call, database, token, are_on);
+        Ok(Some(Why::NotLeading))
     }
 }
 
@@ -137,6 +150,12 @@ pub trait Names: Send + Sync {
     fn reads(&self, database: DatabaseId) -> Reads {
         let _ = database;
         Reads::Session
+    }
+
+    /// Looks up in memory whether the last call of [`Sql::note_foreign_keys`] for this token has turned them off.
+    fn has_foreign_keys_off(&self, database: DatabaseId, token: TokenTag) -> bool {
+        let _ = (database, token);
+        false
     }
 
     /// Whether this node learns of every database of its own cell. A replica with only copies on demand does not.

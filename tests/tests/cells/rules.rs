@@ -32,6 +32,7 @@ enum Rule {
     SizeLimit,
     DeleteProtection,
     DropProtection,
+    EarlierPragma,
     Jurisdiction,
     RequestIds,
     ReadLeases,
@@ -63,6 +64,12 @@ impl Rule {
             Self::DeleteProtection => unless(&[Delete], "it deletes no database"),
             Self::DropProtection => {
                 unless(&[Sql], "it runs no DROP TABLE").or(column.exception("drop protection"))
+            }
+            Self::EarlierPragma => {
+                let is_hrana = column.is_socket()
+                    || column.body.contains("stmt")
+                    || column.body.contains("sequence");
+                (kind != Sql || !is_hrana).then_some("it has no streams that could lose a PRAGMA")
             }
             Self::Jurisdiction if needs == "any" || [Create, Cluster].contains(&kind) => {
                 Some("it touches no database that exists")
@@ -359,6 +366,34 @@ async fn drop_protection() {
             .await;
         subject.token = subject.token_for("schema", &subject.name);
         is_refused(subject, &["drop protection"], subject.send(&[])).await
+    })
+    .await;
+}
+
+/// A token's `PRAGMA foreign_keys=OFF` counts for its own rebuild on other streams. That of another token, or of a read-only
+/// request, does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_pragma() {
+    row(Rule::EarlierPragma, async |subject| {
+        subject.token = subject.token_for("schema", &subject.name);
+        let (own, other) = (subject.token.clone(), subject.site.root.clone());
+        for (round, (token, is_read_only, kept)) in [(&other, false, 0), (&own, true, 0), (&own, false, 1)].into_iter().enumerate() {
+            subject.run("INSERT OR IGNORE INTO parent VALUES (1); DELETE FROM child; INSERT INTO child VALUES (1)").await;
+            let bearer = format!("Bearer {token}");
+            let headers = [("authorization", &*bearer), READ_ONLY[0]];
+            let (url, line) = (subject.site.home().url(), subject.fill("POST /db/{database}/v1/execute"));
+            let off = json!({ "stmt": { "sql": "PRAGMA foreign_keys=OFF" } }).to_string();
+            let sent = send(&url, &line, &headers[..=usize::from(is_read_only)], off).await;
+            anyhow::ensure!(sent.status == 200, "the PRAGMA gets {}", sent.text);
+            for sql in [&format!("CREATE TABLE copy{round} AS SELECT * FROM parent"), "DROP TABLE parent"] {
+                subject.values.insert("sql", sql.to_owned());
+                succeeds(&subject.send(&[]).await)?;
+            }
+            let left = subject.run("CREATE TABLE parent (id INTEGER PRIMARY KEY); SELECT count(*) AS n FROM child").await;
+            let left = &left.json["result"][1]["results"][0]["n"];
+            anyhow::ensure!(*left == kept, "round {round} leaves {left} rows");
+        }
+        Ok(())
     })
     .await;
 }

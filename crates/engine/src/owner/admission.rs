@@ -2,12 +2,13 @@
 
 use std::fmt::Debug;
 
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, TransactionBuilder};
 
 use super::Owner;
 use crate::error::ExecuteError;
 use crate::files::free_pages;
-use crate::sql::Purpose;
+use crate::sql::{EarlierPragma, Purpose};
 
 /// What a transaction does to the size of its database's file.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,12 @@ pub trait Admission: Debug + Send + Sync {
     /// Whether to refuse a transaction in which dropping a table costs rows of another.
     fn has_drop_protection(&self) -> bool;
 
+    /// Returns the `PRAGMA foreign_keys=OFF` that this token has sent on another connection, unless it has sent `ON` since.
+    fn earlier_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
+        let _ = token;
+        None
+    }
+
     /// Whether a file of so many pages is larger than the database's size limit.
     fn is_above_limit(&self, pages: u32) -> bool;
 
@@ -39,16 +46,6 @@ pub trait Admission: Debug + Send + Sync {
 }
 
 impl Owner {
-    /// Returns a callback for [`crate::sql::RunOptions`], which asks for the setting only once a table is dropped.
-    pub(super) fn drop_protection(&self) -> impl Fn() -> bool + use<> {
-        let admission = self.admission.clone();
-        move || {
-            admission
-                .as_ref()
-                .is_some_and(|it| it.has_drop_protection())
-        }
-    }
-
     /// Asks whether a transaction may be proposed. A restore has no `purpose`.
     pub(super) fn admit(
         &self,

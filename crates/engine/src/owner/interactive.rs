@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
-use super::{Owner, release_savepoints};
+use super::{Owner, is_too_large, release_savepoints};
 use crate::error::{EngineError, ExecuteError};
 use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, Texts};
@@ -67,7 +67,7 @@ impl Owner {
         if !rights.has(right) {
             return Err(ExecuteError::Forbidden { right });
         }
-        let wal = Arc::clone(&self.wal);
+        let (wal, admission) = (Arc::clone(&self.wal), self.admission.clone());
         let bytes_max = self.shared.options.limits.sql_length;
         self.sql.connection().set_statement_bytes_max(bytes_max);
         let options = RunOptions {
@@ -78,7 +78,8 @@ impl Owner {
             pages,
             seq: base.seq,
             before_statement: &|| release_savepoints(&wal),
-            has_drop_protection: &self.drop_protection(),
+            admission: admission.as_deref(),
+            is_too_large: &|unwritten| is_too_large(&wal, unwritten),
             stays_open: true,
         };
         let ran = self.run_time_sliced(Texts::of(statements), options, sink);

@@ -189,6 +189,17 @@ impl Overlay {
         Some((bytes, self.pages_bytes_max))
     }
 
+    /// Whether the running transaction would be too large with `unwritten` more bytes. If it is without any, that refuses it.
+    pub(crate) fn is_too_large(&mut self, unwritten: usize) -> bool {
+        // Page 1 stays in SQLite's cache until the commit.
+        let bytes = (self.written.len() + 1) * (size_of::<PageNo>() + PAGE_SIZE);
+        let is_too_large = bytes + unwritten > self.pages_bytes_max;
+        if is_too_large && unwritten == 0 {
+            self.too_large = Some(bytes);
+        }
+        is_too_large || self.too_large.is_some()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -67,7 +67,7 @@ impl Owner {
         let bytes = differing.len() * (4 + PAGE_SIZE);
         let max = PAGES_BYTES_MAX;
         if bytes > max {
-            return Err(ExecuteError::TooLarge { bytes, max });
+            return Err(ExecuteError::too_large(bytes, max));
         }
         let mut header = [0; PAGE_SIZE];
         self.lock()?.read_newest_page(FIRST, &mut header)?;

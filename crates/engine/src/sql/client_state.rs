@@ -41,6 +41,7 @@ impl Sql {
         ConnectionState {
             counters: self.connection.counters(),
             settings: self.settings.clone(),
+            token: None,
         }
     }
 
@@ -63,6 +64,19 @@ impl Sql {
             let value = wanted.get(setting.name).copied();
             self.set(setting, value.unwrap_or(setting.default))
         })
+    }
+
+    /// Runs `work` with foreign keys off, and turns them on again.
+    pub(super) fn without_foreign_keys<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, EngineError> {
+        let mut settings = self.settings.clone();
+        settings.insert(FOREIGN_KEYS.to_owned(), 0);
+        self.set_all(&settings)?;
+        let done = work(self);
+        settings.remove(FOREIGN_KEYS);
+        self.set_all(&settings).map(|()| done)
     }
 
     fn get(&self, setting: &Setting) -> i64 {

@@ -3,12 +3,14 @@
 use std::ffi::CStr;
 use std::sync::atomic::Ordering;
 
+use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::dump::{FIRST_LINE, TruncationCheck, old_groups};
 use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::{Head, Verb, first_statement, head, skip_to_statement, statements};
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NO_OP;
+use super::earlier_pragma::Verdict;
 use super::errors::{error_with_code, failure, nul_byte_error, own_error};
 use super::request_texts::Text;
 use super::run::{Run, WRONG_PARAM_COUNT};
@@ -95,9 +97,28 @@ impl Sql {
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
                 && (is_dry_run || run.options.stays_open);
+            let verdict = match &run.earlier_pragma {
+                Some(earlier)
+                    if head.verb == Verb::Drop
+                        && !is_dry_run
+                        && !self.settings.contains_key(FOREIGN_KEYS) =>
+                {
+                    earlier.judge(&text.sql[run.start..])
+                }
+                Some(_) | None => Verdict::AsUsual,
+            };
+            if verdict == Verdict::InDoubt {
+                self.drop_check.get_or_insert_default().is_in_doubt = true;
+            }
             let mut next = |sql: &mut Self| {
                 let (start, statement) = (run.start, run.statement);
-                let end = sql.run_next(text, head, &mut window, run, sink)?;
+                let mut run_next =
+                    |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
+                // SQLite decides whether a drop cascades when it compiles it.
+                let end = match verdict == Verdict::WithoutForeignKeys {
+                    true => (sql.without_foreign_keys(run_next)).map_err(RunError::Storage)??,
+                    false => run_next(sql)?,
+                };
                 if is_defining && !is_dry_run && run.options.access == Access::Write {
                     sql.check_schema_size(&text.sql[start..end], statement)?;
                 }

@@ -1,7 +1,7 @@
 //! Fails a transaction that loses rows of other tables by a `DROP TABLE`.
 //!
 //! The check begins with a migration's `PRAGMA check_drops`, or, in a database with drop protection, with the first drop under
-//! foreign keys. It ends with the request, or with the COMMIT of an interactive transaction, so rows may be copied back until then.
+//! foreign keys, or with a drop that [`super::earlier_pragma`] has doubts about. It ends with the request, or with the COMMIT of an interactive transaction, so rows may be copied back until then.
 //! [`super::table_drops`] follows the rows. Only the PRAGMA also refuses rows that were copied back twice.
 
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
@@ -15,6 +15,7 @@ use super::run_control::Control;
 use super::table_drops::{BeforeStatement, DropEffects, Step};
 use super::{Access, RunError, Sql};
 use crate::ffi::Code;
+use crate::owner::Admission;
 
 const DOING: &str = "check what a DROP TABLE does to other tables";
 /// The most savepoints that may be open once the check has begun. Each has a copy of the effects.
@@ -25,6 +26,8 @@ const SAVEPOINTS_MAX: usize = 256;
 pub(super) struct DropCheck {
     /// `PRAGMA check_drops` has run.
     pub(super) is_requested: bool,
+    /// A `PRAGMA foreign_keys=OFF` on another connection may have been meant for one of the drops.
+    pub(super) is_in_doubt: bool,
     effects: DropEffects,
     /// The savepoints that were set since the check began, each with the effects until then.
     savepoints: Vec<(String, DropEffects)>,
@@ -67,7 +70,8 @@ impl Sql {
         if facts.targets_temporary {
             step = step.on_temporary_table();
         }
-        if matches!(step, Step::Drop(_)) && (run.options.has_drop_protection)() {
+        let admission = run.options.admission;
+        if matches!(step, Step::Drop(_)) && admission.is_some_and(Admission::has_drop_protection) {
             self.drop_check.get_or_insert_default();
         }
         let Some(check) = &self.drop_check else {
@@ -124,11 +128,18 @@ impl Sql {
             let message = failure_texts::check_drops_failed(&harm);
             return Err(RunError::Sql(own_error(&message, statement)));
         }
-        let message = format!(
-            "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF on the same \
-             connection, before the transaction begins. If they should go or get other references, make that change before \
-             the drop, or run `tidemark db edit DATABASE --drop-protection false`"
-        );
+        let message = match check.is_in_doubt {
+            true => format!(
+                "this transaction is refused: {harm}. Your token has sent PRAGMA foreign_keys=OFF on another connection, which \
+                 counts for a minute, at one leader, and for one drop of each table that was copied. To keep these rows, begin \
+                 the rebuild again with that PRAGMA. If they should go, first send PRAGMA foreign_keys=ON"
+            ),
+            false => format!(
+                "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF on the same \
+                 connection, before the transaction begins. If they should go or get other references, make that change before \
+                 the drop, or run `tidemark db edit DATABASE --drop-protection false`"
+            ),
+        };
         let code = Code(Code::CONSTRAINT_FOREIGNKEY);
         Err(error_with_code(message, code, statement))
     }

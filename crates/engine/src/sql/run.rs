@@ -7,6 +7,7 @@ use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStat
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
 use super::alter_table::Alteration;
+use super::earlier_pragma::EarlierPragma;
 use super::errors::{error_with_code, failure, own_error};
 use super::kept_values::KeptValues;
 use super::schema::SchemaChange;
@@ -53,6 +54,8 @@ pub(super) struct Run<'a> {
     /// The database is known to allow double-quoted strings.
     pub(super) allows_double_quotes: bool,
     pub(super) kept: KeptValues,
+    /// The client's token has turned foreign keys off on another connection.
+    pub(super) earlier_pragma: Option<EarlierPragma>,
 }
 
 impl RunOptions<'_> {
@@ -79,6 +82,7 @@ impl<'a> Run<'a> {
             had_temporary: false,
             allows_double_quotes: false,
             kept: KeptValues::default(),
+            earlier_pragma: None,
         }
     }
 
@@ -234,7 +238,10 @@ impl Sql {
         if matches!(stepped, Ok(()) | Err(RunError::Sql(_))) {
             self.check_altered_double_quotes(prepared, statement, run)?;
         }
-        stepped?;
+        match is_read_only || vacuum {
+            true => stepped?,
+            false => self.check_size(stepped, prepared.facts(), &run.options, statement)?,
+        }
         if prepared.facts().rolls_back {
             self.undo_schema_change();
         }
@@ -251,6 +258,11 @@ impl Sql {
         }
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;
+        }
+        if let Some(earlier) = &run.earlier_pragma
+            && !is_read_only
+        {
+            earlier.note(prepared.sql());
         }
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;

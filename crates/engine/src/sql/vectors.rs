@@ -11,6 +11,7 @@ use tidemark_libsql as c;
 use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 
+use super::table_drops::texts;
 use crate::ffi::{Code, Connection, Step};
 use crate::sql::authorizer::{Action, Verdict};
 
@@ -98,6 +99,27 @@ impl VectorChanges {
             changed.any(|table| table == META || *table == own)
         };
         Ok(indexes(connection)?.into_iter().find(is_changed))
+    }
+
+    /// Returns the vector index that the statement makes, or one on the tables that it has `written`.
+    pub(crate) fn find_written_index(
+        &self,
+        connection: &Connection,
+        written: &[String],
+    ) -> Result<Option<String>, Code> {
+        if self.is_vector_index {
+            return Ok(self.created.clone());
+        }
+        let vector_indexes = indexes(connection)?;
+        let sql =
+            c"SELECT name FROM sqlite_schema WHERE type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
+        for table in written {
+            let mut of_table = texts(connection, sql, table)?.into_iter();
+            if let Some(index) = of_table.find(|it| vector_indexes.contains(it)) {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns a vector index whose blocks do not match its metadata, if the statement created it or added metadata.

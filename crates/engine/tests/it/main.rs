@@ -19,6 +19,7 @@ mod dirty_pages;
 mod double_quotes;
 mod drop_protection;
 mod dump;
+mod earlier_pragma;
 mod functions;
 mod guards;
 mod hash_file;

@@ -256,7 +256,7 @@ fn what_is_too_large_fails_cleanly() {
     let blobs = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 280) \
                  INSERT INTO t SELECT zeroblob(1000000) FROM n";
     match node.try_execute(&[statement(blobs)]) {
-        Err(ExecuteError::TooLarge { bytes, max }) => {
+        Err(ExecuteError::TooLarge { bytes, max, .. }) => {
             assert!(bytes > max && max <= TRANSACTION_BYTES_MAX);
         }
         other => panic!("{other:?}"),

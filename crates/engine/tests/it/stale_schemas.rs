@@ -178,6 +178,7 @@ fn client(settings: &[(&str, i64)]) -> Rows {
         .map(|(name, value)| ((*name).into(), *value));
     Rows {
         connection: Some(ConnectionState {
+            token: None,
             settings: settings.collect(),
             ..ConnectionState::default()
         }),

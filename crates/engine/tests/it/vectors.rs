@@ -271,3 +271,42 @@ fn a_vector_index_over_damaged_tables_is_refused() {
         );
     }
 }
+
+/// With the default options, each row takes some 80 pages of the index.
+#[test]
+fn the_insert_that_makes_a_transaction_too_large_fails_and_names_the_options() {
+    let mut node = Node::new();
+    node.commit(
+        "CREATE TABLE ballast(a); CREATE TABLE v(e F32_BLOB(1536));
+         CREATE INDEX wide ON v(libsql_vector_idx(e, 'insert_l=1'))",
+    );
+    let ballast = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 255)
+        INSERT INTO ballast SELECT zeroblob(1000000) FROM n";
+    let insert = format!(
+        "INSERT INTO v VALUES (vector32('[{}1]'))",
+        "2, ".repeat(1535)
+    );
+    node.begin();
+    node.run_in_transaction(ballast);
+    let fail = |fitting| Some((fitting, node.try_step(&insert).err()?.to_string()));
+    let (fitting, error) = (0..100).find_map(fail).unwrap();
+    assert!(
+        error.contains("index wide") && error.contains("max_neighbors"),
+        "{error}"
+    );
+    assert!(!node.owner.is_interactive());
+
+    // One request fails at the same statement, and can commit all before it.
+    let mut statements = vec![statement(&insert); fitting + 3];
+    statements[0] = statement(ballast);
+    let refused = node.try_execute(&statements).unwrap_err();
+    let is_at_insert =
+        matches!(refused, ExecuteError::TooLarge { text, .. } if text == Some(fitting + 1));
+    assert!(is_at_insert, "{refused:?}");
+    assert!(
+        node.try_execute(&statements[..=fitting])
+            .unwrap()
+            .0
+            .is_some()
+    );
+}

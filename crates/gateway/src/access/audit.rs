@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::node::OperationResult;
 use tidemark_protocol::{DatabaseId, Failure};
@@ -49,6 +50,8 @@ pub struct Subject {
     token: String,
     /// Who owns the transactions that this token opens.
     pub(super) owner: Owner,
+    /// Unlike `owner`, this differs between two tokens with the same subject.
+    pub(super) tag: TokenTag,
     /// Counts this token's requests in progress.
     pub(super) busy: AtomicUsize,
     /// The token's state in the rate limiter for rows.
@@ -58,7 +61,11 @@ pub struct Subject {
 impl Subject {
     /// Describes the token at this place in the token file, counted from 1.
     pub(crate) fn of_file(place: usize, owner: Owner) -> Self {
-        Self::new(Some("token-file"), Some(&place.to_string()), owner)
+        Self {
+            // The place may differ from node to node.
+            tag: TokenTag(owner.short()),
+            ..Self::new(Some("token-file"), Some(&place.to_string()), owner)
+        }
     }
 
     /// Describes a token by its subject and its identifier.
@@ -68,6 +75,7 @@ impl Subject {
             name: truncate(name),
             token: truncate(token),
             owner,
+            tag: TokenTag(owner.short() ^ token.map_or(0, |id| Owner::of(id).short())),
             busy: AtomicUsize::new(0),
             rows: AtomicU64::new(0),
         }

@@ -31,6 +31,12 @@ impl Owner {
         let hash = digest(&SHA256, identity.as_bytes());
         Self(hash.as_ref().try_into().expect("the length of SHA-256"))
     }
+
+    /// Returns a few bits of the hash.
+    pub(super) fn short(self) -> u32 {
+        let [a, b, c, d, ..] = self.0;
+        u32::from_be_bytes([a, b, c, d])
+    }
 }
 
 /// Names an open transaction.

@@ -36,7 +36,7 @@ pub(super) struct Site {
     pub(super) cells: Cells,
     key: SigningKey,
     issuer: Issuer,
-    root: String,
+    pub(super) root: String,
     _keys: [NamedTempFile; 2],
 }
 

@@ -2,6 +2,7 @@
 
 mod connection;
 mod reads;
+mod rebuilds;
 mod rust;
 mod socket;
 mod transactions;

@@ -9,6 +9,7 @@ use tidemark_host::budget::{Budget, Reservation};
 use tidemark_libsql as c;
 
 use super::Connection;
+use crate::ffi::Code;
 
 /// The memory of a connection with a small schema and a few statements.
 const CONNECTION_BYTES: usize = 64 << 10;
@@ -63,6 +64,12 @@ impl Connection {
             unsafe { c::sqlite3_db_release_memory(self.raw) };
             reserved.clear();
         }
+    }
+
+    /// Passes the changed pages of the open transaction to the WAL, except page 1 and those in use.
+    pub(crate) fn flush_cache(&self) -> Result<(), Code> {
+        // SAFETY: the connection is open.
+        Code::check(unsafe { c::sqlite3_db_cacheflush(self.raw) })
     }
 
     pub(super) fn status_bytes(&self, what: c_int) -> usize {

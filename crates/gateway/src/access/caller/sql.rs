@@ -5,12 +5,13 @@ use std::future::ready;
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use tidemark_host::Deadline;
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::sql::begins_with_write;
 use tidemark_protocol::usage::Usage;
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement,
+    DatabaseId, Execute, Executed, Failure, FailureKind, RequestId, Right, Statement, Why,
 };
 
 use super::{Caller, read_only};
@@ -180,6 +181,36 @@ impl Caller<'_> {
             self.guard.node.abandon(database, transaction);
             self.guard.owners.release(name);
         }
+    }
+
+    /// Whether the caller has the right to write, and has not given it up for this request.
+    pub fn may_write(&self, database: DatabaseId) -> bool {
+        self.rights(database).has(Right::Write) && self.check_may_change().is_ok()
+    }
+
+    /// Returns the tag of the caller's token. All requests without a token have the same one.
+    pub fn token_tag(&self) -> TokenTag {
+        match &self.who {
+            Principal::Token(subject) => subject.tag,
+            Principal::Anonymous | Principal::Link | Principal::Unauthenticated => {
+                TokenTag::default()
+            }
+        }
+    }
+
+    /// Tells the leader of a `PRAGMA foreign_keys`, unless the caller could drop no table. Returns why to forward, if it must.
+    pub async fn note_foreign_keys(
+        &self,
+        database: DatabaseId,
+        are_on: bool,
+        options: &RequestOptions,
+    ) -> Result<Option<Why>, Failure> {
+        if !self.may_write(database) || !self.rights(database).has(Right::Schema) {
+            return Ok(None);
+        }
+        let (node, call) = (&self.guard.node, self.call(database, options.left()?, None));
+        node.note_foreign_keys(call, database, self.token_tag(), are_on)
+            .await
     }
 
     /// Returns the caller as a holder of transactions. `None`: the request has no token.

@@ -1,0 +1,108 @@
+//! Tells the leader of a `PRAGMA foreign_keys` that its own request does not use.
+//!
+//! Some clients open a stream for each statement, so their PRAGMA would be lost before the rebuild that it is for. The leader keeps
+//! it for the token, and lets it count for the rebuild's `DROP TABLE` alone (`tidemark_engine::EarlierPragma`).
+//!
+//! Such an `OFF` always goes to the leader. An `ON` does so only if this node knows of an `OFF`, because many programs send it on
+//! every connection.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidemark_protocol::DatabaseId;
+use tidemark_protocol::connection_state::{ConnectionState, TokenTag};
+use tidemark_protocol::sql::{Verb, head};
+use tokio::time::Instant;
+
+use super::stream::{Stop, Stream};
+
+/// How long a node remembers an `OFF` that it has seen. Its catalogue should have that by then.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+/// The most that it remembers.
+const REMEMBERED_MAX: usize = 256;
+
+/// What one request has said about foreign keys so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum ForeignKeys {
+    #[default]
+    Nothing,
+    Off,
+    /// It has turned them off for its own statements.
+    OffAndUsed,
+    On,
+}
+
+impl ForeignKeys {
+    /// Notes a `PRAGMA foreign_keys` that takes effect. An `ON` after the request's own `OFF` ends only that.
+    pub(super) fn set(&mut self, are_on: bool) {
+        *self = match (*self, are_on) {
+            (_, false) => Self::Off,
+            (Self::Off | Self::OffAndUsed, true) => Self::Nothing,
+            (Self::Nothing | Self::On, true) => Self::On,
+        };
+    }
+
+    /// Notes another statement.
+    pub(super) fn run(&mut self, sql: &str) {
+        if *self == Self::Off && head(sql).verb != Verb::Pragma {
+            *self = Self::OffAndUsed;
+        }
+    }
+}
+
+/// The tokens whose `OFF` has just passed this node.
+#[derive(Default)]
+pub(crate) struct RecentlyOff(Mutex<VecDeque<((DatabaseId, TokenTag), Instant)>>);
+
+impl RecentlyOff {
+    fn note(&self, sender: (DatabaseId, TokenTag)) {
+        let mut all = self.0.lock();
+        all.push_front((sender, Instant::now()));
+        all.truncate(REMEMBERED_MAX);
+    }
+
+    fn has(&self, sender: (DatabaseId, TokenTag)) -> bool {
+        let all = self.0.lock();
+        let mut recent = all.iter().take_while(|it| it.1.elapsed() < REMEMBERED_FOR);
+        recent.any(|it| it.0 == sender)
+    }
+}
+
+impl Stream<'_> {
+    /// Returns the state of the stream's connection, for the node.
+    pub(super) fn connection(&self) -> ConnectionState {
+        ConnectionState {
+            token: Some(self.caller.token_tag()),
+            ..self.state.connection()
+        }
+    }
+
+    /// Tells the leader what the request has said, if it must know. Call this after the request's last statement.
+    pub(super) async fn report_foreign_keys(&self) -> Result<(), Stop> {
+        let (database, token) = (self.database, self.caller.token_tag());
+        let recently_off = &self.gateway.recently_off;
+        let are_on = match self.foreign_keys {
+            // A request that has begun a transaction or has written cannot start over at the leader.
+            ForeignKeys::Off if !self.wrote && !self.is_mid_step => {
+                recently_off.note((database, token));
+                false
+            }
+            ForeignKeys::On
+                if self.gateway.names.has_foreign_keys_off(database, token)
+                    || recently_off.has((database, token)) =>
+            {
+                true
+            }
+            _ => return Ok(()),
+        };
+        let noted = (self.caller).note_foreign_keys(database, are_on, &self.options);
+        match noted.await {
+            Ok(None) => Ok(()),
+            // Only the `ON` is lost. That can keep rows or refuse a drop, but it deletes nothing.
+            _ if self.wrote || self.is_mid_step => Ok(()),
+            Ok(Some(why)) => Err(Stop::Forward(why)),
+            Err(failure) => Err(Stop::Failed(failure)),
+        }
+    }
+}
