@@ -19,6 +19,10 @@ crate::listed! {
         Inspect,
         /// An interactive transaction that commits.
         Commit,
+        /// An interactive transaction that reads, lets others commit, and then writes.
+        WriteLate,
+        /// A rebuild that sends `PRAGMA foreign_keys = OFF` and its other statements on separate streams.
+        RebuildApart,
         /// An interactive transaction that rolls back.
         RollBack,
         /// An interactive transaction that its client never ends.

@@ -5,6 +5,7 @@ mod files;
 mod nodes;
 mod past;
 mod reads;
+mod rebuilds;
 mod requests;
 mod streams;
 mod transactions;
@@ -51,6 +52,8 @@ pub(crate) struct Client<'a> {
     has_suspended: Cell<bool>,
     /// The token for SQL.
     tenant: String,
+    /// During [`Action::RebuildApart`], the token that has turned foreign keys off.
+    rebuilder: RefCell<Option<String>>,
     catalogue: Catalogue,
     /// The database of the present or the last step.
     current: RefCell<Option<Rc<Database>>>,
@@ -94,6 +97,7 @@ impl<'a> Client<'a> {
             home: random.below(run.cluster.nodes().len()),
             has_suspended: Cell::default(),
             tenant: crate::credentials::tenant(&format!("client-{number}")),
+            rebuilder: RefCell::default(),
             random,
             catalogue: Catalogue::default(),
             current: RefCell::default(),
@@ -170,6 +174,7 @@ impl<'a> Client<'a> {
     fn held_back(&self, action: Action) -> Action {
         let waits = [
             Action::Migrate,
+            Action::RebuildApart,
             Action::Release,
             Action::Restore,
             Action::RestoreIf,
@@ -221,9 +226,10 @@ impl<'a> Client<'a> {
             Action::Read | Action::Follow | Action::Watch => Box::pin(self.read(database)),
             Action::CachedRead => Box::pin(self.read_by_get(database)),
             Action::Inspect => Box::pin(self.inspect(database, None)),
-            Action::Commit | Action::RollBack | Action::Abandon => {
+            Action::Commit | Action::WriteLate | Action::RollBack | Action::Abandon => {
                 Box::pin(self.transact(database, action))
             }
+            Action::RebuildApart => Box::pin(self.rebuild_apart(database)),
             Action::Snapshot => Box::pin(self.hold_snapshot(database)),
             Action::Retry => Box::pin(self.retry_late()),
             Action::Import => Box::pin(self.import(database)),

@@ -9,12 +9,13 @@ use crate::random::Random;
 use crate::sql::Topic;
 
 /// These actions change what later ones find, so they are chosen more often.
-const FREQUENT: [Action; 7] = [
+const FREQUENT: [Action; 8] = [
     Action::Restore,
     Action::Restore,
     Action::Restore,
     Action::Migrate,
     Action::Commit,
+    Action::WriteLate,
     Action::RollBack,
     Action::Edit,
 ];

@@ -13,7 +13,7 @@ use crate::api::{ApiError, ApiRequest};
 use crate::database::{Database, Outcome, Work, compare};
 use crate::entrance::{Reply, execute, hrana_results};
 use crate::judge::{Rows, Session};
-use crate::sql::Line;
+use crate::sql::{Line, TOUCH};
 
 const SAVEPOINT: &str = "SAVEPOINT s";
 const ROLLBACK_TO: &str = "ROLLBACK TO s";
@@ -34,6 +34,21 @@ impl Client<'_> {
         database: &Rc<Database>,
         ending: Action,
     ) -> Result<(), Violation> {
+        let mut stream = Stream {
+            database,
+            baton: Value::Null,
+        };
+        let (mut begin, mut kept) = (
+            Some(self.random.pick(&["BEGIN", "BEGIN IMMEDIATE"])),
+            Vec::new(),
+        );
+        if ending == Action::WriteLate {
+            if !self.write_late(database, &mut stream).await? {
+                return self.roll_back(stream).await;
+            }
+            begin = None;
+            kept.push(TOUCH.to_owned());
+        }
         let (statements, lines) = self.choose_transaction(database);
         let _in_flight = Vec::from_iter(lines.iter().map(|it| self.run.journal.begin(it.topic)));
         // A fault most often meets the request that ends the transaction.
@@ -41,14 +56,10 @@ impl Client<'_> {
         self.requests_before_fault
             .set(self.random.pick(&[last, self.random.below(last)]));
         let sent_ms = self.run.cluster.unix_ms();
-        let mut stream = Stream {
-            database,
-            baton: Value::Null,
-        };
-        let (mut judge, mut kept, mut savepoint) = (self.draft(database), Vec::<String>::new(), 0);
-        let begin = self.random.pick(&["BEGIN", "BEGIN IMMEDIATE"]).to_owned();
+        let (mut judge, mut savepoint) = (self.draft(database), 0);
+        kept.iter().try_for_each(|sql| judge.run(sql).map(drop))?;
         let mut has_returned = false;
-        for sql in std::iter::once(begin.clone()).chain(statements) {
+        for sql in begin.map(str::to_owned).into_iter().chain(statements) {
             let Some(found) = self.step(&mut stream, &sql).await? else {
                 return self.roll_back(stream).await;
             };
@@ -64,7 +75,7 @@ impl Client<'_> {
                         .try_for_each(|sql| judge.run(sql).map(drop))
                         .map(|()| Rows::default())
                 }
-                _ if sql == begin || sql == RELEASE => Ok(Rows::default()),
+                _ if Some(&*sql) == begin || sql == RELEASE => Ok(Rows::default()),
                 _ => judge.run(&sql).inspect(|_| kept.push(sql.clone())),
             };
             let is_protected = database.setting("drop_protection") == true
@@ -130,6 +141,59 @@ impl Client<'_> {
             vec![outcome],
             (sent_ms, self.run.cluster.unix_ms()),
         )
+    }
+
+    /// Begins a transaction that reads, lets others commit, and then runs [`TOUCH`]. Returns whether it goes on.
+    ///
+    /// It may go on only if all that it has read is the same in the newest state. It must if nothing was committed.
+    async fn write_late(
+        &self,
+        database: &Rc<Database>,
+        stream: &mut Stream<'_>,
+    ) -> Result<bool, Violation> {
+        let first = database.newest();
+        let judge = self.run.judge.open(&first.image);
+        self.requests_before_fault.set(self.random.below(12));
+        // The first query takes the snapshot.
+        let mut statements = ["BEGIN", "SELECT count(*) FROM sqlite_schema"]
+            .map(str::to_owned)
+            .to_vec();
+        for _ in 0..1 + self.random.below(3) {
+            statements.extend(self.sql.query(&judge).statements());
+        }
+        let mut answers = Vec::new();
+        for sql in statements {
+            let Some(found) = self.step(stream, &sql).await? else {
+                return Ok(false);
+            };
+            compare(&sql, found.clone(), judge.run(&sql))?;
+            answers.push((sql, found));
+        }
+        for _ in 0..self.random.below(3) {
+            match self.random.one_in(8) && !self.run.cluster.has_old_nodes() {
+                true => self.restore(database).await?,
+                false => self.write(database).await?,
+            }
+        }
+        let Some(touched) = self.step(stream, TOUCH).await? else {
+            return Ok(false);
+        };
+        let has_committed = database.newest().seq() != first.seq();
+        if has_committed
+            && touched
+                .as_ref()
+                .is_err_and(|it| it.contains("SQLITE_BUSY_SNAPSHOT"))
+        {
+            return Ok(false);
+        }
+        let judge = self.draft(database);
+        for (sql, found) in answers.into_iter().skip(1) {
+            let compared = compare(&sql, found, judge.run(&sql));
+            compared
+                .map_err(|wrong| format!("a transaction writes upon an outdated read: {wrong}"))?;
+        }
+        let is_done = touched.is_ok();
+        compare(TOUCH, touched, judge.run(TOUCH)).map(|()| is_done)
     }
 
     /// Reads in a transaction, writes outside of it, and reads again. The transaction must still see its first state.

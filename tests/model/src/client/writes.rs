@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::past::bookmark_in;
+use super::rebuilds::KEYS_OFF;
 use super::requests::{Done, Settled};
 use crate::Violation;
 use crate::action::Action;
@@ -23,7 +24,7 @@ use crate::sql::{self, TOUCH, Topic, VACUUM};
 /// Settings of a connection that change what a statement does. Only libSQL's protocol keeps them.
 const SETTINGS: [&str; 3] = [
     "PRAGMA case_sensitive_like = ON",
-    "PRAGMA foreign_keys = OFF",
+    KEYS_OFF,
     "PRAGMA recursive_triggers = ON",
 ];
 /// These undo the transaction that they end: the first when it is compiled, and the second when it runs.
@@ -329,11 +330,15 @@ impl<'a> Client<'a> {
         id: RequestId,
         turn: Turn,
     ) -> Result<(Option<Outcome>, bool), Violation> {
-        let (address, token) = (self.address(database), self.token_for(database));
+        let rebuilder = self.rebuilder.borrow().clone();
+        let token = rebuilder.as_deref().unwrap_or(self.token_for(database));
+        let address = self.address(database);
         let (label, request) = match (work, way) {
             (Work::Sql(setting, sql), Way::By(entrance)) => (
                 format!("{entrance:?}"),
-                entrance.request(address, *setting, sql).token(token),
+                entrance
+                    .request(address, setting.filter(|_| rebuilder.is_none()), sql)
+                    .token(token),
             ),
             (Work::Sql(..), Way::Import | Way::Own) => (
                 "an import".to_owned(),

@@ -63,6 +63,11 @@ fn readers_that_keep_an_old_schema_are_found() {
 }
 
 #[test]
+fn a_transaction_that_writes_upon_an_outdated_read_is_found() {
+    check_found("snapshot", "WriteLate,Rows", &["outdated read"]);
+}
+
+#[test]
 fn a_backup_that_is_dated_while_its_voter_is_behind_is_found() {
     check_found(
         "backup_catch_up",
