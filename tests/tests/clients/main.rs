@@ -15,6 +15,7 @@ mod mcp;
 mod migrators;
 mod npm;
 mod npm_project;
+mod prisma;
 mod python;
 mod recipes;
 mod schemathesis;
