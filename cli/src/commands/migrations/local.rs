@@ -17,6 +17,7 @@ use tidemark_protocol::Value;
 use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
 use tidemark_protocol::sql::{Verb, head, skip_to_statement, statements};
 
+use super::ledger::sql_literal;
 use crate::commands::statements::Released;
 
 /// How long one migration may take on the empty database.
@@ -31,7 +32,7 @@ const CREATE_STATEMENTS: &str = "SELECT sql FROM sqlite_schema WHERE sql NOTNULL
 pub(crate) struct LocalSchema {
     file: SqliteFile,
     _folder: TempDir,
-    /// The table and the name of each column that was dropped or renamed after a release of named statements.
+    /// The table or view and the name of each column that was dropped or renamed after a release of named statements.
     pub(crate) removed_columns: BTreeSet<Vec<String>>,
     /// The named statements of the last migration that has any.
     pub(crate) released: Vec<Released>,
@@ -69,7 +70,9 @@ pub(crate) fn mentions_statements(sql: &str) -> bool {
 
 /// Returns those statements of a migration that can shape the schema. The others are about rows, and may fail on an empty database.
 pub(crate) fn without_rows(sql: &str) -> String {
-    let counts = |it: Verb| it.changes_schema() || it.is_about_savepoint() || it == Verb::Pragma;
+    // A transaction decides whether `PRAGMA foreign_keys` takes effect.
+    let others = [Verb::Pragma, Verb::Begin, Verb::Commit];
+    let counts = |it: Verb| it.changes_schema() || it.is_about_savepoint() || others.contains(&it);
     let kept = statements(sql).filter(|it| counts(head(it).action()));
     String::from_iter(kept.flat_map(|it| [it, ";\n"]))
 }
@@ -168,10 +171,16 @@ impl LocalSchema {
         })))
     }
 
-    /// Returns the table and the name of each column.
+    /// Returns the table or view and the name of each column. A view that has lost its table has none.
     fn columns(&mut self) -> anyhow::Result<Vec<Vec<String>>> {
         let query = "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_xinfo(t.name) c WHERE t.type = 'table'";
-        self.query_strings(query).map_err(anyhow::Error::msg)
+        let mut columns = self.query_strings(query).map_err(anyhow::Error::msg)?;
+        for view in self.objects("view")? {
+            let view = sql_literal(&view.name);
+            let query = format!("SELECT {view}, name FROM pragma_table_xinfo({view})");
+            columns.extend(self.query_strings(&query).unwrap_or_default());
+        }
+        Ok(columns)
     }
 
     /// Runs or describes one statement. The error is SQLite's.

@@ -10,7 +10,7 @@ use tidemark_client::{
 };
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
-use tidemark_protocol::sql::{head, statements};
+use tidemark_protocol::sql::{Verb, head, statements};
 
 use super::{Answer, Tools, read_only, with_differences};
 use crate::commands::db::find_database;
@@ -132,8 +132,11 @@ impl Tools {
     async fn review(&self, uuid: &str, sql: &str) -> anyhow::Result<Vec<String>> {
         let schema = read_schema(&self.client, uuid).await?;
         let changes = without_rows(sql);
-        let changes_schema = statements(sql).any(|it| head(it).action().changes_schema());
-        if !changes_schema || !(mentions_statements(&schema) || mentions_statements(&changes)) {
+        // `PRAGMA double_quoted_strings` changes what compiles.
+        let matters = |verb: Verb| verb.changes_schema() || verb == Verb::Pragma;
+        if !statements(sql).any(|it| matters(head(it).action()))
+            || !(mentions_statements(&schema) || mentions_statements(&changes))
+        {
             return Ok(Vec::new());
         }
         let review = tokio::task::spawn_blocking(move || {

@@ -108,6 +108,32 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_view_may_not_lose_a_column_that_a_guard_names_in_double_quotes() {
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create app").await;
+    project.add("CREATE TABLE users (id PRIMARY KEY, approved); CREATE VIEW active AS SELECT id, approved AS ok FROM users").await;
+    let source = "-- name: all\n-- require: not_approved\nSELECT 1 FROM active WHERE id = $sub AND \"ok\" NOTNULL;\nSELECT id FROM users;\n";
+    std::fs::write(folder.path().join("statements.sql"), source).expect("write");
+    project
+        .ok("migrations new release --statements statements.sql")
+        .await;
+    project.ok("migrations apply app").await;
+    project
+        .add("DROP VIEW active; CREATE VIEW active AS SELECT id FROM users")
+        .await;
+    let printed = project.fails("migrations apply app").await;
+    assert!(
+        printed.contains(r#"the column "ok" was dropped or renamed"#),
+        "{printed}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(node_program(), &[]).await;
