@@ -363,7 +363,10 @@ impl Job<'_> {
             Work::V1(whole) => Box::pin(v1::answer(self, stream, whole)).await?,
         };
         if let Some(seen) = stream.seen {
-            envelope::note_bookmark(&mut response, &seen);
+            match stream.lacks_results {
+                true => envelope::note_repeated(&mut response, &seen),
+                false => envelope::note_bookmark(&mut response, &seen),
+            }
             let wrote = HeaderValue::from_static(if stream.changed { "true" } else { "false" });
             response.headers_mut().insert(WROTE, wrote);
         }

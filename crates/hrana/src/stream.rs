@@ -125,6 +125,8 @@ pub(super) struct Stream<'r> {
     pub(super) wrote: bool,
     /// A statement changed the database. Unlike `wrote`, this counts an open transaction, and not the COMMIT of one that only read.
     pub(super) changed: bool,
+    /// An earlier try has taken effect, and empty results stand for those that were not kept.
+    pub(super) lacks_results: bool,
     pub(super) delivered: Option<Delivered>,
     pub(super) lease: Option<LeaseNote>,
     pub(super) foreign_keys: ForeignKeys,
@@ -155,6 +157,7 @@ impl<'r> Stream<'r> {
             seen,
             wrote: false,
             changed: false,
+            lacks_results: false,
             delivered: None,
             lease: None,
             foreign_keys: ForeignKeys::Nothing,
@@ -457,6 +460,7 @@ impl<'r> Stream<'r> {
                     if answer.repeated && (!has(headers::REQUEST_ID) || has(headers::ASSIGNED_ID)) {
                         return Err(Stop::results_lost());
                     }
+                    self.lacks_results |= answer.repeated;
                     results = vec![Bytes::from_static(EMPTY_RESULT.as_bytes()); count];
                 }
                 Ok(Ok(results))

@@ -156,6 +156,7 @@ async fn results_that_were_not_kept_are_empty_only_for_a_client_that_sent_an_id(
         }
         let got = ask.await;
         assert_eq!(got.status.as_u16(), status, "{}", got.text());
+        assert_eq!(got.headers.contains_key("tidemark-repeated"), id.is_some());
     }
 }
 
