@@ -1,11 +1,12 @@
 //! What belongs to one token stays out of the reach of another: deleted content, and open transactions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_protocol::Right::{self, Administer, Read, Schema, Write};
-use tidemark_tests::{Api, Claims, Cluster, Place, Reply, SigningKey};
+use tidemark_tests::{Api, Claims, Cluster, Place, Reply, SigningKey, wait};
 
 use crate::node_program;
 
@@ -21,12 +22,16 @@ struct Secured {
 
 impl Secured {
     async fn start() -> Self {
+        Self::with_replica(Place::near("WEUR")).await
+    }
+
+    async fn with_replica(place: Place) -> Self {
         let key = SigningKey::generate();
         let keys = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&keys, key.public_pem()).expect("write the key");
         let path = keys.path().display().to_string();
         let words = ["--token-key-file", &path, "--token", ROOT];
-        let cluster = Cluster::with_flags(node_program(), &[Place::near("WEUR")], &words).await;
+        let cluster = Cluster::with_flags(node_program(), &[place], &words).await;
         let api = cluster.primary.api();
         let made = post(&api, ROOT, &Api::path(""), &json!({ "name": "pay" })).await;
         let filled = sql(&api, "pay", "CREATE TABLE t (v); INSERT INTO t VALUES (0)").await;
@@ -234,5 +239,76 @@ async fn open_transaction_obeys_only_its_own_token_and_its_renewal() {
         assert_eq!(result["type"], "ok", "{result}");
         let after = sql(&leader, "pay", "SELECT v FROM t").await;
         assert_eq!(after.rows()[0]["v"], committed + 1, "{}", after.text);
+    }
+}
+
+/// The reads reach the replica before the revocation and the suspension do, and wait there for a later write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_waits_gets_no_row_from_after_its_token_was_shut_out() {
+    let delay = Duration::from_millis(600);
+    let secured = Secured::with_replica(Place::at("WEUR", delay)).await;
+    let (leader, replica) = (
+        secured.cluster.primary.api(),
+        secured.cluster.replicas[0].api(),
+    );
+    for (id, method, path, body, status) in [
+        (
+            "revoked",
+            Method::POST,
+            "/tidemark/v1/tokens/revoked",
+            json!({ "id": "revoked" }),
+            401,
+        ),
+        (
+            "suspended",
+            Method::PATCH,
+            &Api::path("pay"),
+            json!({ "access": "none" }),
+            403,
+        ),
+    ] {
+        let bearer = format!("Bearer {}", secured.token(None, id, &[(Read, "pay")]));
+        let read = async |method, path: &str, bookmark: &str| {
+            let headers = [
+                ("authorization", &*bearer),
+                ("x-d1-bookmark", bookmark),
+                ("tidemark-on-miss", "error"),
+            ];
+            let body = json!({ "sql": "SELECT v FROM t" }).to_string();
+            replica
+                .send(method, path, &headers, body)
+                .await
+                .expect("the node answers")
+        };
+        let (query, get) = (
+            Api::path("pay/query"),
+            "/tidemark/v1/databases/pay/query?sql=SELECT+v+FROM+t",
+        );
+        let first = sql(&leader, "pay", "UPDATE t SET v = v + 1")
+            .await
+            .bookmark()
+            .to_string();
+        wait::soon("the replica answers", async || {
+            (read(Method::POST, &query, &first).await.status == 200).then_some(())
+        })
+        .await;
+        assert_eq!(
+            send(&leader, method, ROOT, path, body.to_string())
+                .await
+                .status,
+            200
+        );
+        tokio::time::sleep(delay / 2).await;
+        let later = sql(&leader, "pay", "UPDATE t SET v = v + 1")
+            .await
+            .bookmark()
+            .to_string();
+        let replies = tokio::join!(
+            read(Method::POST, &query, &later),
+            read(Method::GET, get, &later)
+        );
+        for reply in <[Reply; 2]>::from(replies) {
+            assert_eq!(reply.status, status, "{id}: {}", reply.text);
+        }
     }
 }

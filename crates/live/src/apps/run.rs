@@ -225,6 +225,7 @@ impl Call<'_> {
                 self.gateway.environment.clock.unix_ms(),
             );
         }
+        self.caller.check_after_wait(database, answer.delivered)?;
         let control = if answer.is_volatile {
             CacheControl::NoStore
         } else {

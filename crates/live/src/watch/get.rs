@@ -172,6 +172,7 @@ impl Routable for Get<'_> {
                     database,
                     &usage::of_answer(&answer.tally, answer.body.json.len()),
                 );
+                caller.check_after_wait(database, answer.delivered)?;
                 Ok(Attempt::Done(self.respond(database, answer)))
             }
             ReadOutcome::Failed(failure, _) => Err(failure),

@@ -178,9 +178,10 @@ pub fn has_own_headers(from: &HeaderMap) -> bool {
     names.any(|name| name.as_str().starts_with(HEADER_PREFIX))
 }
 
-/// Whether a request must change nothing.
+/// Whether a request must change nothing. A proxy may add its line after the client's, so any `true` counts.
 pub fn is_read_only(from: &HeaderMap) -> Result<bool, Failure> {
-    Ok(parsed(from, headers::READ_ONLY)? == Some(true))
+    let mut lines = from.get_all(headers::READ_ONLY).into_iter();
+    Ok(parsed(from, headers::READ_ONLY)? == Some(true) || lines.any(|line| line == "true"))
 }
 
 /// Reads `tidemark-read`, which may be spread over several lines.

@@ -3,9 +3,11 @@
 
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::node::OperationResult;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights, failure_texts};
+use tidemark_protocol::{
+    DatabaseId, Delivered, Failure, FailureKind, Right, Rights, failure_texts,
+};
 
-use super::Caller;
+use super::{Caller, Permissions};
 use crate::access::Grants;
 use crate::access::audit::Object;
 
@@ -103,6 +105,25 @@ impl Caller<'_> {
         reason
             .filter(|_| !may_read)
             .map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Judges the token again after a read that has waited. The node may have caught up with a revocation or a suspension meanwhile,
+    /// and the answer may have rows that were written after that.
+    pub fn check_after_wait(
+        &self,
+        database: DatabaseId,
+        delivered: Delivered,
+    ) -> Result<(), Failure> {
+        let (Ok(Permissions::Granted(grants)), false) =
+            (&self.permissions, delivered.waited.is_zero())
+        else {
+            return Ok(());
+        };
+        self.check_not_revoked()?;
+        if let Some(known) = self.cached.lock().as_mut() {
+            *known = self.apply_restrictions(grants, known.database, known.granted);
+        }
+        self.check_restrictions(database)
     }
 
     /// Fails unless the caller may mint a token with this permission, on one database or else on all.

@@ -2,8 +2,8 @@
 
 use std::future::ready;
 
-use futures_util::TryFutureExt;
 use futures_util::future::Either;
+use futures_util::{FutureExt, TryFutureExt};
 use tidemark_host::Deadline;
 use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
@@ -89,10 +89,14 @@ impl Caller<'_> {
                 .iter()
                 .any(|it| begins_with_write(&it.sql));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));
-        let done = done.inspect_ok(move |executed| {
-            if let (Executed::Answer(answer), Purpose::Client) = (executed, purpose) {
+        let done = done.map(move |executed| {
+            if let (Ok(Executed::Answer(answer)), Purpose::Client) = (&executed, purpose) {
                 self.count(database, answer);
+                if !answer.tally.wrote && !answer.repeated {
+                    self.check_after_wait(database, answer.delivered)?;
+                }
             }
+            executed
         });
         // Audit permission errors afterwards, since SQLite's authorizer only finds them while preparing the statements.
         done.map_err(move |failure| {
