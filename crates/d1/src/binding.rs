@@ -90,7 +90,8 @@ async fn run(gateway: &D1Gateway, database: Result<String, Failure>, request: Re
                 envelope::note_lease(&mut response, answer.lease);
                 if answer.repeated {
                     envelope::note_repeated(&mut response, &answer.bookmark);
-                } else if options.ticket.is_some() {
+                } else if options.forwarded {
+                    // A replica with a read lease answers its later reads from no older state.
                     envelope::note_bookmark(&mut response, &answer.bookmark);
                 }
                 if session {
