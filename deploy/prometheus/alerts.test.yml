@@ -111,6 +111,17 @@ tests:
           - {labels: '{alertname="TidemarkCopiesSetAside", instance="b"}', value: 1}
           - {labels: '{alertname="TidemarkDatabaseDamaged", instance="c"}', value: 1}
 
+  - name: a replica that keeps failing, and one that has failed twice
+    interval: 1m
+    input_series:
+      - {series: 'tidemark_primary_holder_lapses_total{node="a"}', values: 1+1x20}
+      - {series: 'tidemark_primary_holder_lapses_total{node="b"}', values: 1x10 2x10}
+    promql_expr_test:
+      - expr: count by (alertname, node) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TidemarkReplicaDelaysWrites", node="a"}', value: 1}
+
   - name: a node that runs out of everything, and one that has room
     interval: 1m
     input_series:

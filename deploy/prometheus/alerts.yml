@@ -137,6 +137,12 @@ groups:
         annotations:
           summary: "{{ $labels.region }} confirms what is {{ $value }} s old"
 
+      - alert: TidemarkReplicaDelaysWrites
+        expr: increase(tidemark_primary_holder_lapses_total[15m]) > 1.5
+        labels: {severity: ticket}
+        annotations:
+          summary: "replica {{ $labels.node }} in {{ $labels.region }} keeps letting its read lease lapse, and writes wait for it"
+
       - alert: TidemarkReplicaBehind
         expr: tidemark_replica_behind_seconds > 30
         for: 10m

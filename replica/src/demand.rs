@@ -45,7 +45,7 @@ use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use self::lookup::{CopyGuard, keep};
+pub(crate) use self::lookup::{CopyGuard, directory, keep, renew_listings};
 use self::misses::Misses;
 pub(crate) use self::placing::{on_listed, on_unlisted};
 use self::settings::Settings;
@@ -58,6 +58,8 @@ pub(crate) struct Demand {
     pub(crate) settings: Settings,
     table: RwLock<Table>,
     misses: Mutex<Misses>,
+    /// Each lookup shares this until it has applied its listing.
+    lookups: tokio::sync::RwLock<()>,
     /// Whether the table has been loaded from disk. That never happens with `--copies all` and one cell.
     is_loaded: AtomicBool,
     /// Notified when cells or settings become known, and when there is something to look up.

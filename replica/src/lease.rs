@@ -4,6 +4,7 @@
 //! a suspension.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 use tidemark_protocol::{LocalId, Position};
@@ -20,6 +21,7 @@ pub(crate) struct ReadLease {
     state: Mutex<State>,
     /// Notified when there is a message to send.
     pub(crate) has_news: Notify,
+    is_given_back: AtomicBool,
 }
 
 /// The state of one connection to the leader.
@@ -61,7 +63,7 @@ impl ReadLease {
             known.was_read = true;
             return known.minimum.filter(|_| has_lease && known.is_accepted);
         }
-        if state.databases.len().max(state.unsent.len()) < DATABASES_MAX {
+        if state.databases.len().max(state.unsent.len()) < DATABASES_MAX && !self.is_given_back() {
             let ticket = new_ticket();
             let registration = Registration {
                 ticket,
@@ -128,7 +130,7 @@ impl ReadLease {
             state.unsent.push(HolderMessage::Confirm { number });
         }
         if let Some(asked_ms) = state.asked_ms.take_if(|_| update.is_reply) {
-            if !state.is_slow {
+            if !state.is_slow && !update.is_refused {
                 state.ends_ms = asked_ms + USED_FOR_MS;
             }
             state.is_slow = now_ms > asked_ms + SLOW_MS;
@@ -144,6 +146,26 @@ impl ReadLease {
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         state.databases.is_empty() && state.unsent.is_empty()
+    }
+
+    /// Releases all databases for good, because the replica stops (9).
+    pub(crate) fn give_back(&self) {
+        let mut state = self.state.lock();
+        self.is_given_back.store(true, SeqCst);
+        for database in Vec::from_iter(state.databases.keys().copied()) {
+            state.raise(database, None);
+        }
+        self.has_news.notify_one();
+    }
+
+    pub(crate) fn is_given_back(&self) -> bool {
+        self.is_given_back.load(SeqCst)
+    }
+
+    /// Whether the leader may have granted a lease on the present connection.
+    pub(crate) fn was_requested(&self) -> bool {
+        let state = self.state.lock();
+        state.asked_ms.is_some() || state.received > 0
     }
 
     /// Ends the lease and all registrations, because their connection has ended.

@@ -31,7 +31,7 @@ use crate::copy::{DatabaseCopy, OpenCopy};
 use crate::demand::ReadableCopy;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
-use crate::{erasure, export, lag, read};
+use crate::{demand, erasure, export, lag, read};
 
 const NO_POSITION: Position = Position {
     epoch: Epoch(0),
@@ -202,6 +202,7 @@ impl Lists for Replica {
     }
 }
 
+#[async_trait]
 impl Names for Replica {
     fn resolve(&self, name_or_id: &str) -> Option<DatabaseId> {
         find(&self.state, name_or_id, |entry| entry.uuid)
@@ -234,6 +235,30 @@ impl Names for Replica {
         listed(&self.state, database, |it| has(&it.attributes))
             .or_else(|| self.state.demand.attribute(database, has))
             .unwrap_or_default()
+    }
+
+    async fn catch_up(
+        &self,
+        database: DatabaseId,
+        name: Option<&str>,
+        is_own: bool,
+    ) -> Result<(), Failure> {
+        let (state, uuid) = (&self.state, database.to_string());
+        demand::renew_listings(state, [Some(&*uuid), name].into_iter().flatten()).await?;
+        let is_listed = || listed(state, database, |_| ()).is_some();
+        if !state.own.holds_catalogue || !(is_own || is_listed()) {
+            return Ok(());
+        }
+        let (directory, read_at) = (
+            demand::directory(state),
+            state.catalogue_read_at.subscribe(),
+        );
+        match directory.wait_until_listed(database, read_at).await? || !is_listed() {
+            true => Ok(()),
+            false => Err(Failure::unavailable(
+                "this replica has not seen the database leave",
+            )),
+        }
     }
 
     fn has_catalogue(&self) -> bool {

@@ -176,6 +176,7 @@ impl Replica {
     /// Stops following and closes every database, cleanly if reads of it end in time.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            self.state.give_back_leases().await;
             self.stop.cancel();
             self.state.resources.tasks.join().await;
             let until = Instant::now() + SHUTDOWN_TIMEOUT;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::{Catalogue, CatalogueReading};
 use tidemark_directory::Directory;
-use tidemark_host::{Environment, on_thread};
+use tidemark_host::{Environment, on_thread, poll_until};
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::{CellId, Cells};
@@ -26,6 +26,9 @@ use crate::outbox::Outbox;
 use crate::resources::Resources;
 use crate::sources::Sources;
 use crate::stream_client::StreamClient;
+
+/// How long a replica that stops waits for its leaders to take their leases back.
+const GIVE_BACK_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(1500);
 
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
@@ -199,6 +202,17 @@ impl ReplicaState {
             .tasks
             .spawn("follow another cell", client.run(self.stop.clone()));
         Some(others.entry(cell).or_insert(stream).begin_use())
+    }
+
+    /// Gives all read leases back, so that no write waits for this replica after its stop.
+    pub(crate) async fn give_back_leases(&self) {
+        let mut streams = Vec::from_iter(self.others.lock().values().cloned());
+        streams.push(Arc::clone(&self.own));
+        streams.iter().for_each(|it| it.lease.give_back());
+        poll_until(GIVE_BACK_TIMEOUT, || {
+            !streams.iter().any(|it| it.lease.was_requested())
+        })
+        .await;
     }
 
     /// Updates the directory and the streams with the newest list of cells.

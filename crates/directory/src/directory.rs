@@ -1,5 +1,6 @@
 //! The list of cells, and requests to their leaders.
 
+mod catch_up;
 pub(crate) mod lookup;
 pub(crate) mod probe;
 pub(crate) mod voter;
@@ -16,7 +17,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidemark_host::budget::{Budget, WaitingPool};
 use tidemark_host::{Backoff, Connector, Deadline};
-use tidemark_net::{Answer, ClusterSecret, PeerClient, check_crc, read_whole};
+use tidemark_net::{
+    Answer, ClusterSecret, PeerClient, REGION_CONNECT_TIMEOUT, check_crc, read_whole,
+};
 use tidemark_protocol::placement::{CellId, CellState, Cells};
 use tidemark_protocol::{Failure, FailureKind, NodeId, headers, with_causes};
 use tokio::time::{Instant, sleep};
@@ -64,7 +67,12 @@ impl Directory {
         budget: &Budget,
     ) -> Arc<Self> {
         Arc::new(Self {
-            client: PeerClient::new(secret, connector, IDLE_CONNECTIONS_MAX),
+            client: PeerClient::with_connect_timeout(
+                secret,
+                connector,
+                IDLE_CONNECTIONS_MAX,
+                REGION_CONNECT_TIMEOUT,
+            ),
             via,
             has_cells: AtomicBool::new(false),
             cells: RwLock::default(),

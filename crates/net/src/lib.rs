@@ -28,7 +28,7 @@ pub use listen::Listen;
 pub use monitored_stream::{BUFFERED_BYTES, SILENCE_MAX};
 pub use movable_stream::MovableStream;
 pub use node_certificates::require_certificate;
-pub use peer::{PeerClient, PeerHttpError, PeerRequest};
+pub use peer::{PeerClient, PeerHttpError, PeerRequest, REGION_CONNECT_TIMEOUT};
 pub use secret::{AuthorizedPeer, ClusterSecret, ClusterSecretError};
 pub use tls::{
     AcceptedStream, Certificate, CertificateError, ConnectionInfo, PeerCertError, PlainHttp,

@@ -16,8 +16,10 @@ use tidemark_protocol::{Incarnation, NodeId, with_causes};
 use crate::crc::{check_crc, with_crc};
 use crate::{Answer, ClusterSecret, HttpClient, HttpError, HttpOptions};
 
-/// The connect timeout. It allows two round trips with TLS, plus a wide margin.
+/// The connect timeout between voters. It allows two round trips with TLS, plus a wide margin.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The connect timeout between regions, where connecting may take a few round trips around the world.
+pub const REGION_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The idle timeout of pooled connections. It is shorter than the server's.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -35,8 +37,17 @@ impl PeerClient {
         connector: &Arc<dyn Connector>,
         idle_count_max: usize,
     ) -> Self {
+        Self::with_connect_timeout(secret, connector, idle_count_max, CONNECT_TIMEOUT)
+    }
+
+    pub fn with_connect_timeout(
+        secret: &ClusterSecret,
+        connector: &Arc<dyn Connector>,
+        idle_count_max: usize,
+        connect_wait: Duration,
+    ) -> Self {
         let options = HttpOptions {
-            connect_wait: CONNECT_TIMEOUT,
+            connect_wait,
             idle_max: IDLE_TIMEOUT,
             idle_count_max,
         };

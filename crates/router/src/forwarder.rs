@@ -36,7 +36,7 @@ use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_directory::{Directory, PROBE_INTERVAL};
 use tidemark_host::Environment;
-use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions};
+use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions, REGION_CONNECT_TIMEOUT};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::crc::CrcError;
 use tidemark_protocol::env::Random;
@@ -65,8 +65,6 @@ const DEADLINE: HeaderName = HeaderName::from_static(headers::DEADLINE);
 const CELL: HeaderName = HeaderName::from_static(headers::CELL);
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
-/// Connecting may take a few round trips around the world.
-const CONNECT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Connections kept for the next request.
 const IDLE_CONNECTIONS_MAX: usize = 256;
 /// Idle timeout of pooled connections. Shorter than any server's, so that none is reused just as the server closes it.
@@ -218,7 +216,7 @@ impl Forwarder {
         abandoned: Counter,
     ) -> Self {
         let options = HttpOptions {
-            connect_wait: CONNECT_WAIT_MAX,
+            connect_wait: REGION_CONNECT_TIMEOUT,
             idle_max: IDLE_MAX,
             idle_count_max: IDLE_CONNECTIONS_MAX,
         };

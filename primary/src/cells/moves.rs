@@ -73,7 +73,7 @@ impl MovableCopies for VoterCopies {
     async fn hold(&self, term: Term, database: LocalId) -> Result<HeldDatabase, Failure> {
         // Revoke first, so that writes do not pause while the leader waits for a holder.
         let leases = &self.history.catalogue.shipper.leases;
-        let revocation = leases.revoke(database, term).await;
+        let revocation = leases.revoke(database).await;
         let held = WriterHold::take(self.handle(database).await?, term).await?;
         let hold = Box::new(HoldWithoutLeases(held.hold, revocation));
         Ok(HeldDatabase { hold, ..held })

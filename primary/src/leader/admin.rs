@@ -36,7 +36,7 @@ impl Leader<'_> {
         {
             return Err(delete_protection(&entry.name));
         }
-        let revocation = self.shipper.leases.revoke(database, self.term).await;
+        let revocation = self.shipper.leases.revoke(database).await;
         let last_deletion_ms = match &entry {
             Some(entry) => answers::last_deletion_ms(&*self.catalogue, entry.final_name()).await?,
             None => None,
@@ -141,7 +141,7 @@ impl Leader<'_> {
             statements.extend(self.record_answer(request, &entry, &Outcome::Edited(info.clone())));
             let mut revocation = None;
             if edit.reads.is_some_and(|reads| reads != Reads::Global) {
-                revocation = Some(self.shipper.leases.revoke(database, self.term).await);
+                revocation = Some(self.shipper.leases.revoke(database).await);
             }
             let write = Box::pin(self.write_if_owned((database, uuid), statements, request));
             let written = self.change_catalogue(revocation, write).await?;

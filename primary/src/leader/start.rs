@@ -35,12 +35,13 @@ impl LeaderResources {
 
     /// Begins to serve in `term`, unless this node is stopping or its cell was replaced.
     pub(crate) async fn begin_term(&self, term: Term) -> Result<(), PrimaryError> {
+        let elected = tokio::time::Instant::now();
         self.membership.prepare_clock_to_lead().await;
         self.membership.note_older_members();
         let resources = self;
         let leader = Leader { resources, term };
         leader.prepare().await?;
-        leader.inherit_leases();
+        leader.inherit_leases(elected);
         self.membership.note_recorded_upgrade();
         self.membership.record_clock_steps(term).await;
         self.tracker.serving.send_if_modified(|serving| {

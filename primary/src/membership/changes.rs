@@ -198,6 +198,7 @@ impl Membership {
 
     pub(super) async fn transfer_to(&self, to: Option<NodeId>) -> Result<NodeId, CellRefusal> {
         let to = to.or_else(|| self.successor());
+        let _revocation = self.revoke_leases().await;
         let transferred = self.consensus.transfer(to, TRANSFER_TIMEOUT).await;
         let leader = transferred.map_err(|error| refusal(&error))?;
         Ok(leader.node)

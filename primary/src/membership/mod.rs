@@ -22,6 +22,7 @@ mod clocks;
 mod disks;
 mod join;
 mod jurisdictions;
+mod leases;
 mod link_watch;
 mod links;
 mod members_table;

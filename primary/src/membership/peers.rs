@@ -14,6 +14,7 @@ use tidemark_protocol::headers::{LEADER, SERVED_BY};
 use tidemark_protocol::{NodeId, Region};
 use tokio::task::JoinHandle;
 
+use super::leases::{LEASES_ENDED_PATH, LeasesEnded};
 use crate::config::PrimaryConfig;
 
 /// Timeout for fetching a node's description.
@@ -112,6 +113,16 @@ impl Peers {
         let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
         let region = signature.strip_suffix(&format!("/primary/{node}"))?;
         region.parse().ok()
+    }
+
+    pub(super) async fn report_end_of_leases(
+        &self,
+        url: &str,
+        ended: &LeasesEnded,
+    ) -> Result<(), PeerError> {
+        let body = serde_json::to_vec(ended).expect("plain fields");
+        let request = self.pooled.post(url, LEASES_ENDED_PATH, body);
+        call(url, request, INTRODUCTION_TIMEOUT).await
     }
 
     /// Sends a request to join the cell as a voter.

@@ -19,6 +19,7 @@ use tidemark_protocol::cell::{
 use tidemark_protocol::headers::LEADER;
 
 use super::Membership;
+use super::leases::{LEASES_ENDED_PATH, LeasesEnded};
 
 /// The size limit of a request body, which has only ids and a URL.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -31,6 +32,7 @@ impl Membership {
         Router::new()
             .route(CELL_PATH, get(introduce))
             .route(JOIN_PATH, post(join))
+            .route(LEASES_ENDED_PATH, post(end_leases))
             .with_state(Arc::clone(self))
     }
 
@@ -49,6 +51,14 @@ async fn introduce(State(this): State<Arc<Membership>>) -> Response {
 
 async fn join(State(this): State<Arc<Membership>>, request: Request) -> Response {
     answer(&this, request, |join| this.admit(join)).await
+}
+
+async fn end_leases(State(this): State<Arc<Membership>>, request: Request) -> Response {
+    let note = |ended: LeasesEnded| {
+        this.catalogue.shipper.leases.note_ended(ended.term);
+        std::future::ready(Ok(()))
+    };
+    answer(&this, request, note).await
 }
 
 async fn remove(State(this): State<Arc<Membership>>, request: Request) -> Response {

@@ -1,10 +1,11 @@
 //! A graceful stop. The leader hands over before its process ends.
 //!
-//! 1. The leader admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
+//! 1. The leader takes its read leases back, and then admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
 //!    Replicas are disconnected at once.
 //! 2. The admitted requests get their answers.
 //! 3. The voter that has the longest Raft log starts an election at once, without an election timeout. A voter that
 //!    others do not reach, or that has just resigned, is the last choice.
+//! 4. The leader tells its successor that the leases have ended.
 //!
 //! Each step has a deadline. If no voter takes over in time, the process still stops, and the others hold an election.
 
@@ -38,7 +39,8 @@ impl Membership {
             return;
         }
         let begun = Instant::now();
-        self.tracker.serving.send_replace(None);
+        let _revocation = self.revoke_leases().await;
+        let term = self.tracker.serving.send_replace(None);
         if timeout(DRAIN_TIMEOUT, self.drain_writes()).await.is_err() {
             tracing::warn!("writes are in flight still: their clients may learn of no outcome");
         }
@@ -50,6 +52,7 @@ impl Membership {
             Ok(leader) => {
                 let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::info!(leader = %leader.node, took_ms, "leadership handed over");
+                self.report_end_of_leases(term, TRANSFER_TIMEOUT).await;
             }
             Err(error) => tracing::warn!(%error, "leadership was not handed over"),
         }

@@ -34,6 +34,7 @@ use crate::leader_tracker::OUTAGE_RETRY_DELAY;
 
 /// The pause before retrying a leadership confirmation that timed out, as may happen on a busy machine.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[async_trait]
 impl Sql for Primary {
@@ -278,6 +279,33 @@ impl Names for Primary {
         let catalogue = self.context.catalogue.read();
         let entry = catalogue.as_ref().and_then(|it| it.get(it.local(database)));
         entry.is_some_and(|it| it.attributes.has_foreign_keys_off(token))
+    }
+
+    async fn catch_up(
+        &self,
+        database: DatabaseId,
+        _: Option<&str>,
+        is_own: bool,
+    ) -> Result<(), Failure> {
+        let is_listed = || self.resolve(&database.to_string()).is_some();
+        if !is_own && !is_listed() {
+            return Ok(());
+        }
+        // A leader reads its catalogue before it acknowledges a change.
+        let Some(leader) = self.tracker.upstream() else {
+            return self.confirm_lead(CONFIRM_TIMEOUT).await;
+        };
+        let (directory, read_at) = (
+            &self.catalogue.directory,
+            self.catalogue.position.subscribe(),
+        );
+        directory.note_leader(directory.own(), leader);
+        match directory.wait_until_listed(database, read_at).await? || !is_listed() {
+            true => Ok(()),
+            false => Err(Failure::unavailable(
+                "this voter has not seen the database leave",
+            )),
+        }
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

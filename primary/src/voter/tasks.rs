@@ -36,6 +36,11 @@ impl Primary {
         let store = async move { voter.resources.store_oversizes().await };
         tasks.spawn("store the sizes of databases above their limit", store);
         let voter = this();
+        let end_doubts = async move { voter.resources.end_lease_doubts().await };
+        tasks.spawn("look up the changes for which read leases wait", end_doubts);
+        let report = Arc::clone(&self.membership).report_after_each_term();
+        tasks.spawn("report the end of read leases", report);
+        let voter = this();
         let fill = async move { voter.resources.fill_branches().await };
         tasks.spawn("fill branches", fill);
         tasks.spawn("move databases", Arc::clone(&self.moves).run());

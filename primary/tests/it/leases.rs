@@ -44,7 +44,16 @@ impl Holder {
             ticket: 1,
         })
         .await;
-        self.minimum(database).await
+        // Skip what was under way, such as the revocation of an earlier registration.
+        self.say(HolderMessage::Ping).await;
+        let mut minimum = None;
+        loop {
+            let update = self.next().await;
+            minimum = update.minimums.get(&database).copied().or(minimum);
+            if update.is_reply {
+                return minimum.unwrap().position;
+            }
+        }
     }
 }
 
@@ -80,7 +89,13 @@ async fn holder_hears_of_writes_edits_and_deletions_and_its_lease_outlasts_a_res
             .0,
     );
     let (node, region) = (NodeId(9), "OC".parse().unwrap());
-    holder.say(HolderMessage::Hello { node, region }).await;
+    holder
+        .say(HolderMessage::Hello {
+            node,
+            region,
+            heeds_refusals: true,
+        })
+        .await;
 
     assert_eq!(holder.register(local).await, None);
     set(shop, Reads::Global).await;
@@ -92,6 +107,16 @@ async fn holder_hears_of_writes_edits_and_deletions_and_its_lease_outlasts_a_res
     assert_eq!(holder.minimum(local).await, None);
     set(shop, Reads::Global).await;
     assert_eq!(holder.register(local).await, position);
+    // A client hangs up at different moments of an edit, some of which leave its outcome unknown.
+    for micros in (0..12).map(|power| 10 << power) {
+        holder.say(HolderMessage::Release { database: local }).await;
+        drop(timeout(Duration::from_micros(micros), set(shop, Reads::Fresh)).await);
+        set(shop, Reads::Global).await;
+        let late = Instant::now() + Duration::from_secs(20);
+        while holder.register(local).await.is_none() {
+            assert!(Instant::now() < late, "no lease after {micros} µs");
+        }
+    }
     primary.delete(shop, None).await.unwrap();
     assert_eq!(holder.minimum(local).await, None);
 

@@ -158,6 +158,19 @@ pub trait Names: Send + Sync {
         false
     }
 
+    /// Waits until this node applies all changes to a database's settings that were acknowledged before the call, or will never
+    /// again go by earlier ones. Fails if it cannot tell. `name` is the database's name, and `is_own` says whether this node's cell
+    /// has it. The caller sets a deadline.
+    async fn catch_up(
+        &self,
+        database: DatabaseId,
+        name: Option<&str>,
+        is_own: bool,
+    ) -> Result<(), Failure> {
+        let _ = (database, name, is_own);
+        Ok(())
+    }
+
     /// Whether this node learns of every database of its own cell. A replica with only copies on demand does not.
     fn has_catalogue(&self) -> bool {
         true

@@ -78,6 +78,7 @@ pub(super) async fn fetch(
     name: &str,
     want: impl FnOnce(&Listing) -> FetchPolicy,
 ) -> Result<bool, Failure> {
+    let lookup = state.demand.lookups.read().await;
     let listing = find(state, name).await?;
     let copy = {
         let table = &mut *state.demand.table.write();
@@ -94,6 +95,7 @@ pub(super) async fn fetch(
             state.copy(id)
         })
     };
+    drop(lookup);
     let Some(copy) = copy else { return Ok(false) };
     // Backpressure: wait for the copy to open, so that copies are not added faster than the disk creates their files.
     let mut status = copy.watch_status();
@@ -107,8 +109,25 @@ pub(super) async fn fetch(
     Ok(true)
 }
 
+/// Makes sure that no copy under these names or UUIDs goes by a listing from before this call, even one that is still being fetched.
+pub(crate) async fn renew_listings(
+    state: &Arc<ReplicaState>,
+    names: impl Iterator<Item = &str>,
+) -> Result<(), Failure> {
+    // A lookup that is under way may still bring an earlier listing.
+    drop(state.demand.lookups.write().await);
+    for name in names {
+        // A paused copy is looked up before it serves again.
+        if (state.demand.table.read().find(name)).is_some_and(OnDemandCopy::is_active) {
+            fetch(state, name, |_| FetchPolicy::No).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Revalidates the listing of a database that has files here. After a failure, `pause_and_check` queues it again.
 async fn revalidate(state: &Arc<ReplicaState>, uuid: DatabaseId) {
+    let _lookup = state.demand.lookups.read().await;
     let was_connected = state.own.is_connected();
     let found = find(state, &uuid.to_string()).await;
     let table = &mut *state.demand.table.write();
@@ -180,6 +199,7 @@ pub(crate) async fn keep(
     if let Some(kept) = kept(&state.demand.table.read()) {
         return Ok(Some(kept));
     }
+    let _lookup = state.demand.lookups.read().await;
     let path = format!("{NAMES_PATH}/{id}?local=true");
     let found = directory(state).get(cell, &path, Deadline::after(LOOKUP_TIMEOUT));
     let Whereabouts::Here(listing) = found.await? else {
@@ -207,7 +227,7 @@ async fn find(state: &ReplicaState, name_or_id: &str) -> Result<Option<Listing>,
 }
 
 /// Returns the directory, after updating it with the leader of this replica's own cell.
-pub(super) fn directory(state: &ReplicaState) -> &Directory {
+pub(crate) fn directory(state: &ReplicaState) -> &Directory {
     if state.own.is_connected() || !state.directory.has_cells() {
         state
             .directory

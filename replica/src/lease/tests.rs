@@ -20,6 +20,7 @@ fn reply(number: u64, ticket: u64, position: Option<Position>) -> Update {
         number,
         minimums: BTreeMap::from([(DB, Minimum { ticket, position })]),
         is_reply: true,
+        is_refused: false,
     }
 }
 
@@ -60,6 +61,28 @@ fn late_minimum_neither_accepts_a_new_registration_nor_undoes_a_forwarded_write(
     assert_eq!(lease.minimum(DB, 0, || 3), None);
     assert!(lease.on_update(&reply(4, 2, at(4)), 0));
     assert_eq!(lease.minimum(DB, 0, || 3), at(5));
+}
+
+#[test]
+fn refusal_extends_no_lease_and_a_lease_that_is_given_back_stays_so() {
+    let lease = granted(0);
+    lease.renew(2000);
+    let refusal = Update {
+        is_refused: true,
+        ..reply(2, 1, at(2))
+    };
+    assert!(lease.on_update(&refusal, 2100));
+    assert_eq!(
+        [2999, 3000].map(|ms| lease.minimum(DB, ms, || 2)),
+        [at(2), None]
+    );
+    lease.give_back();
+    assert_eq!(lease.minimum(DB, 2200, || 2), None);
+    assert_eq!(
+        lease.take_unsent().pop(),
+        Some(HolderMessage::Release { database: DB })
+    );
+    assert!(lease.is_idle());
 }
 
 #[test]

@@ -88,6 +88,15 @@ impl StreamClient {
                 socket.flush().await
             };
             within(SILENCE_MAX, "sending", sending).await??;
+            if lease.is_given_back() && lease.is_idle() {
+                // Read until the leader has closed too. Unread updates would reset the connection, and the releases might be lost.
+                let closing = async {
+                    socket.close(None).await?;
+                    while receive_bytes(&mut socket).await.is_ok() {}
+                    Ok(())
+                };
+                return within(SILENCE_MAX, "closing", closing).await?;
+            }
         }
     }
 
@@ -121,6 +130,7 @@ impl StreamClient {
         let hello = HolderMessage::Hello {
             node: config.node,
             region: config.region.clone(),
+            heeds_refusals: true,
         };
         socket.feed(Message::Binary(hello.encode())).await?;
         Ok(socket)

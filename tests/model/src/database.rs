@@ -28,8 +28,8 @@ pub(crate) struct Database {
     pub(crate) cell: Cell<u64>,
     /// Whether a move was ever asked for.
     pub(crate) may_have_moved: Cell<bool>,
-    /// Whether any setting was ever changed. A node that lags may still go by an earlier one.
-    pub(crate) was_edited: Cell<bool>,
+    /// Whether `reads` has ever been `session`. A node that lags may still go by that. A change between the other two needs no wait.
+    pub(crate) had_session_reads: Cell<bool>,
     /// Whether a deletion was asked for, or the client has given the database up.
     pub(crate) is_gone: Cell<bool>,
     /// The copy that a stream of changes has built.
@@ -69,11 +69,11 @@ impl Database {
         Self {
             name: name.to_owned(),
             uuid: uuid.to_owned(),
+            had_session_reads: Cell::new(*settings.get("reads") == "session"),
             settings: RefCell::new(settings),
             states: RefCell::new(vec![Rc::new(first)]),
             cell: Cell::new(cell),
             may_have_moved: Cell::default(),
-            was_edited: Cell::default(),
             is_gone: Cell::default(),
             mirror: RefCell::default(),
         }

@@ -15,6 +15,9 @@ use crate::node_program;
 const ONE_WAY: Duration = Duration::from_millis(60);
 /// The leader honours a lease for at least this long after its holder has stopped using it.
 const LEASE_MARGIN: Duration = Duration::from_secs(1);
+const HONOURED_FOR: Duration = Duration::from_secs(4);
+/// How long a replica must be steady after its first lapse.
+const STEADY_MIN: Duration = Duration::from_secs(5);
 const SELECT: &str = "SELECT v FROM t";
 
 /// Starts cells of one voter and a far replica. The first cell has the database `shop`, with the value `first`.
@@ -130,8 +133,119 @@ async fn killed_holder_delays_one_write_and_misses_none_after_its_restart() {
     let passed = had_lease.elapsed();
     assert!(passed >= LEASE_MARGIN, "the lease ended after {passed:?}");
     assert!(!waited_for(&write(leader, "prompt").await, &holder));
+    let metrics = leader
+        .api()
+        .get("/metrics")
+        .await
+        .expect("the node answers")
+        .text;
+    let lapses =
+        format!(r#"tidemark_primary_holder_lapses_total{{region="APAC",node="{holder}"}} 1"#);
+    assert!(metrics.contains(&lapses), "{metrics}");
+    let restarted = Instant::now();
     replica.kill_and_restart().await;
     sees_locally(replica, "prompt").await;
+    assert!(
+        restarted.elapsed() >= STEADY_MIN,
+        "it has not earned its lease"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_that_stops_gives_its_lease_back() {
+    let mut cells = start(&["ENAM"], "global").await;
+    let (leader, replica) = (&cells.voters[0][0], &mut cells.replicas[0]);
+    let holder = id(replica).await;
+    sees_locally(replica, "first").await;
+    replica.stop().await;
+    assert!(!waited_for(&write(leader, "prompt").await, &holder));
+}
+
+/// Without the former leader's report, each of these writes would take as long as a lease is honoured.
+#[tokio::test(flavor = "multi_thread")]
+async fn next_leader_does_not_wait_for_leases_that_have_ended() {
+    let mut cells = Cells::start(node_program(), &[("ENAM", 3)]).await;
+    create(&cells.voters[0][cells.leader(0).await], "global", "0").await;
+    cells.add_replica("APAC", 0, &[]).await;
+    let mut value = 0_u32;
+    for stops in [false, true] {
+        // Repeat, because a busy machine may need a second election, or delay a holder.
+        wait::until("a handover is prompt", 2 * wait::SOON, async || {
+            let old = cells.leader(0).await;
+            sees_locally(&cells.replicas[0], &value.to_string()).await;
+            let (began, transfer) = (
+                Instant::now(),
+                ["voters", "transfer", "--cluster-secret", Cells::SECRET],
+            );
+            match stops {
+                true => cells.voters[0][old].stop().await,
+                false => drop(
+                    cells.voters[0][old]
+                        .command(cells.directory(), &transfer)
+                        .await,
+                ),
+            }
+            value += 1;
+            write(&cells.voters[0][(old + 1) % 3], &value.to_string()).await;
+            let took = began.elapsed();
+            sees(&cells.replicas[0], &value.to_string()).await;
+            if stops {
+                cells.voters[0][old].kill_and_restart().await;
+            }
+            (took < HONOURED_FOR && cells.leader(0).await != old).then_some(())
+        })
+        .await;
+    }
+}
+
+/// The replica raises the lease's minimum by that header.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_read_of_a_binding_names_its_state() {
+    let cells = start(&["ENAM"], "global").await;
+    let (api, body) = (
+        cells.replicas[0].api(),
+        json!({ "sql": SELECT }).to_string(),
+    );
+    let headers = [("content-type", "application/json")];
+    let reply = api
+        .send(Method::POST, "/d1/shop/query", &headers, body)
+        .await;
+    let reply = reply.expect("the node answers");
+    assert!(
+        !is_local(&reply) && reply.header("x-d1-bookmark").is_some(),
+        "{reply:?}"
+    );
+}
+
+/// Both replicas still have the first `global`, and will pass through `session`.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_lags_confirms_no_value_that_it_has_from_earlier() {
+    let mut cells = start(&["ENAM"], "global").await;
+    cells
+        .add_far_replica(Place::at("OC", ONE_WAY), &["--copies", "asked"])
+        .await;
+    let leader = &cells.voters[0][0];
+    for replica in &cells.replicas {
+        sees_locally(replica, "first").await;
+    }
+    cells.replica_relays.iter().for_each(|it| it.cut_both());
+    call(leader, Method::PATCH, "shop", r#"{"reads":"session"}"#).await;
+    let edit = ["db", "edit", "shop", "--reads", "global", "--wait", "0s"];
+    let ran = leader.command(cells.directory(), &edit).await;
+    let said = String::from_utf8_lossy(&ran.stderr);
+    for replica in &cells.replicas {
+        assert!(
+            !ran.status.success() && said.contains(&id(replica).await),
+            "{said}"
+        );
+    }
+    cells.replica_relays.iter().for_each(|it| it.heal_both());
+    let ran = leader.command(cells.directory(), &edit[..5]).await;
+    assert!(ran.status.success(), "{ran:?}");
+    write(leader, "second").await;
+    for replica in &cells.replicas {
+        sees_locally(replica, "second").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,6 +29,9 @@ struct Status {
     /// `None` if the node keeps no copy of the database, and so forwards its reads.
     #[serde(default = "reads_of_earlier_releases")]
     reads: Option<Reads>,
+    /// The node may still go through earlier values of the setting.
+    #[serde(default)]
+    lags: bool,
 }
 
 fn reads_of_earlier_releases() -> Option<Reads> {
@@ -101,13 +104,13 @@ async fn check(
     let path = format!("/tidemark/v1/status?reads_of={uuid}&name={name}&cell={cell}");
     let request = async |client: &NodeClient| {
         let status = client.get_result::<Status>(&path).await;
-        status.map(|it| (it.node.to_string(), it.reads))
+        status.map(|it| (it.node.to_string(), it))
     };
-    let asked = all.ask(node, request, |it: &(String, Option<Reads>)| &it.0);
+    let asked = all.ask(node, request, |it: &(String, Status)| &it.0);
     let answer = timeout(RESPONSE_TIMEOUT, asked).await;
-    let (_, reads) = answer.context("it does not answer")??;
+    let (_, status) = answer.context("it does not answer")??;
     ensure!(
-        reads.is_none_or(|it| it == wanted),
+        !status.lags && status.reads.is_none_or(|it| it == wanted),
         "it is cut off, lags behind, or runs a version before 0.4.0"
     );
     Ok(())

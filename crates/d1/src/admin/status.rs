@@ -1,6 +1,7 @@
 //! Reports the status of this node and of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
@@ -12,10 +13,14 @@ use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
 use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, Reads, Region, Right};
+use tokio::time::timeout;
 
 use super::map::put_neighbours_first;
 use crate::api::D1Gateway;
 use crate::call::{Call, Reply};
+
+/// How long a node tries to catch up with a database's settings. `db edit` waits a little longer for each answer.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Adds fields to [`NodeStatus`]. Adding them there would break client code that lists all of its fields.
 #[derive(Serialize)]
@@ -31,6 +36,9 @@ struct Status {
     /// The setting that this node applies to the database in `reads_of`. See [`applied_reads`].
     #[serde(skip_serializing_if = "Option::is_none")]
     reads: Option<Option<Reads>>,
+    /// This node may still go through earlier values of that setting.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lags: bool,
 }
 
 #[derive(Deserialize)]
@@ -51,9 +59,11 @@ struct MapQuery {
 pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
     let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     let options = RequestOptions::read(&head.headers)?;
-    let mut reads = None;
+    let (mut reads, mut lags) = (None, false);
     if let Ok(Query(query)) = Query::<StatusQuery>::try_from_uri(&head.uri) {
-        reads = Some(applied_reads(gateway, caller, &query)?);
+        let applied = applied_reads(gateway, caller, &query).await?;
+        // The earlier values may include `session`, and commands of 0.4.0 look only at this field.
+        (reads, lags) = (applied.or(Some(Some(Reads::Session))), applied.is_none());
     }
     let status = async {
         Ok(match reads {
@@ -67,27 +77,31 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
         cell_id: gateway.directory.cells().map(|cells| cells.own),
         parent: gateway.health.parent(),
         reads,
+        lags,
     };
     Ok(envelope::success(&status, None))
 }
 
-/// Returns the setting `reads` that this node applies to a database, or `None` if it forwards all reads of it.
-fn applied_reads(
+/// Returns the setting `reads` that this node applies to a database from now on, or `None` if it lags. The inner `None` means that
+/// it forwards all reads of the database.
+async fn applied_reads(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
     query: &StatusQuery,
-) -> Result<Option<Reads>, Failure> {
-    let names = &gateway.names;
-    let by_uuid = names.resolve(&query.reads_of.to_string());
-    let by_name = query.name.as_ref().and_then(|name| names.resolve(name));
-    let known = by_name.or(by_uuid);
-    caller.check(known.unwrap_or(query.reads_of), Right::Administer)?;
+) -> Result<Option<Option<Reads>>, Failure> {
+    let (names, name) = (&gateway.names, query.name.as_deref());
+    let by_uuid = || names.resolve(&query.reads_of.to_string());
+    let known = || name.and_then(|name| names.resolve(name)).or_else(by_uuid);
+    caller.check(known().unwrap_or(query.reads_of), Right::Administer)?;
     let is_own = (gateway.directory.cells()).is_none_or(|cells| query.cell == Some(cells.own.0));
-    if by_uuid.is_none() && is_own && names.has_catalogue() {
-        // This node lags. It will go through the database's earlier values, which may include `session`.
-        return Ok(Some(Reads::Session));
-    }
-    Ok(known.map(|it| names.reads(it)))
+    let caught_up = timeout(
+        CATCH_UP_TIMEOUT,
+        names.catch_up(query.reads_of, name, is_own),
+    )
+    .await;
+    let lags = !matches!(caught_up, Ok(Ok(())))
+        || (by_uuid().is_none() && is_own && names.has_catalogue());
+    Ok((!lags).then(|| known().map(|it| names.reads(it))))
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.

@@ -1,6 +1,7 @@
 //! Which answers wait, and for how long.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tidemark_protocol::{Epoch, Seq, StateChecksum};
@@ -80,31 +81,105 @@ async fn closed_connection_delays_answers_until_its_lease_is_over() {
 #[tokio::test(start_paused = true)]
 async fn new_leader_waits_only_for_global_databases_and_also_before_it_changes_one() {
     let (leases, begun) = (Arc::new(Leases::default()), Instant::now());
-    leases.begin_term(Term(2), BTreeSet::from([DB]));
+    leases.begin_term(Term(2), begun, BTreeSet::from([DB]));
     assert!(leases.is_used() && leases.announce(DB, at(2), None).is_some());
     assert!(
         leases
             .announce(LocalId::from_bytes([7; 16]), at(2), None)
             .is_none()
     );
-    drop(leases.revoke(DB, Term(2)).await);
+    drop(leases.revoke(DB).await);
     assert_eq!(begun.elapsed().as_secs(), HONOURED_FOR.as_secs());
     assert!(leases.announce(DB, at(3), None).is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn revocation_refuses_holders_until_its_outcome_is_known_or_the_term_ends() {
+async fn revocation_refuses_holders_until_its_outcome_is_known() {
     let leases = Arc::new(Leases::default());
     let (holder, _) = hold(&leases, 1);
-    let mut revoking = pin!(leases.revoke(DB, Term(1)));
+    let mut revoking = pin!(leases.revoke(DB));
     assert!(revoking.as_mut().now_or_never().is_none());
     assert!(leases.announce(DB, at(2), None).is_some());
     assert_eq!((confirm(&holder), hold(&leases, 2).1), (None, None));
     drop(revoking.await);
     assert_eq!(hold(&leases, 3).1, at(1));
 
-    leases.revoke(DB, Term(1)).await.set_in_doubt(true);
+    leases.revoke(DB).await.set_in_doubt(true);
     assert_eq!(hold(&leases, 4).1, None);
-    leases.begin_term(Term(2), BTreeSet::new());
+    let first = leases.doubts().await;
+    leases.revoke(DB).await.set_in_doubt(true);
+    leases.end_doubts(first);
+    assert_eq!(
+        hold(&leases, 4).1,
+        None,
+        "the later change is still in doubt"
+    );
+    leases.end_doubts(leases.doubts().await);
     assert_eq!(hold(&leases, 5).1, at(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_stops_waiting_only_on_the_report_of_the_very_last_term() {
+    let leases = Leases::default();
+    leases.begin_term(Term(5), Instant::now(), BTreeSet::from([DB]));
+    let mut wait = pin!(leases.announce(DB, at(2), None).expect("a wait").finish());
+    leases.note_ended(Term(3));
+    assert!(wait.as_mut().now_or_never().is_none() && !leases.have_ended());
+    leases.note_ended(Term(4));
+    assert!(wait.now_or_never().is_some() && leases.have_ended());
+    leases.begin_term(Term(6), Instant::now(), BTreeSet::from([DB]));
+    assert!(leases.announce(DB, at(3), None).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_have_ended_once_every_holder_has_confirmed_that_or_is_gone() {
+    let leases = Arc::new(Leases::default());
+    let [(near, _), (gone, _)] = [1, 2].map(|ticket| hold(&leases, ticket));
+    let revocation = leases.revoke_all();
+    assert_eq!((confirm(&near), hold(&leases, 3).1), (None, None));
+    assert!(!leases.have_ended());
+    leases.remove(&gone).await;
+    assert!(leases.have_ended());
+    drop(revocation);
+    assert_eq!(hold(&leases, 4).1, at(1));
+    assert!(!leases.have_ended());
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_gives_its_lease_back_delays_no_answer_and_keeps_its_standing() {
+    let leases = Leases::default();
+    let (holder, _) = hold(&leases, 1);
+    let wait = leases.announce(DB, at(2), None).expect("a wait");
+    holder.release(DB);
+    leases.note_lapse(&holder);
+    assert!(leases.remove(&holder).now_or_never().is_some());
+    assert!(wait.finish().now_or_never().is_some());
+    assert!(leases.has_earned(&holder, Instant::now()));
+}
+
+/// The replica fails as soon as it has earned each lease, which is the worst that it can do.
+#[tokio::test(start_paused = true)]
+async fn replica_that_keeps_failing_blocks_answers_for_under_a_tenth_of_ten_minutes() {
+    let (leases, begun, mut blocked) = (Leases::default(), Instant::now(), Duration::ZERO);
+    while begun.elapsed() < Duration::from_secs(600) {
+        let (holder, _) = hold(&leases, 1);
+        leases.note_lapse(&holder);
+        let failed = Instant::now();
+        leases
+            .announce(DB, at(2), None)
+            .expect("a wait")
+            .finish()
+            .await;
+        blocked += failed.elapsed();
+        leases.remove(&holder).await;
+        let steady_since = Instant::now();
+        while !leases.has_earned(&holder, steady_since) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        assert!(
+            !leases.has_earned(&holder, Instant::now()),
+            "it is late again"
+        );
+    }
+    assert!((20..60).contains(&blocked.as_secs()), "{blocked:?}");
 }

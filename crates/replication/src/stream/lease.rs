@@ -28,7 +28,13 @@ pub const READ_BUFFER_BYTES: usize = 4096;
 #[serde(rename_all = "lowercase")]
 pub enum HolderMessage {
     /// The first message.
-    Hello { node: NodeId, region: Region },
+    Hello {
+        node: NodeId,
+        region: Region,
+        /// Whether the holder heeds [`Update::is_refused`]. 0.4.0 does not.
+        #[serde(default)]
+        heeds_refusals: bool,
+    },
     /// Asks for a lease.
     Renew,
     /// Asks for a reply without a lease.
@@ -49,6 +55,9 @@ pub struct Update {
     pub minimums: BTreeMap<LocalId, Minimum>,
     /// Whether this replies to the holder's `Renew` or `Ping`, of which only one is under way.
     pub is_reply: bool,
+    /// Whether this reply to a `Renew` grants no lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
 }
 
 /// The oldest state of a database that a holder's reads may see.

@@ -282,7 +282,9 @@ impl Client<'_> {
                 5 => ("drop_protection", json!(random.one_in(2))),
                 6 => ("rotate_tokens", json!(true)),
                 7 if body.get("access").is_some() => ("unless_access", json!("none")),
-                _ => ("reads", json!(random.pick(&READS))),
+                // Reads without a bookmark are judged only until the first `session`, so that is rare.
+                _ if random.one_in(4) => ("reads", json!(random.pick(&READS))),
+                _ => ("reads", json!(random.pick(&["global", "global", "fresh"]))),
             };
             body[name] = value;
         }
@@ -307,7 +309,9 @@ impl Client<'_> {
     }
 
     async fn change(&self, database: &Database, body: &Value) -> Result<(), Violation> {
-        database.was_edited.set(true);
+        if body["reads"] == "session" {
+            database.had_session_reads.set(true);
+        }
         if body["read_replication"]["mode"] == "disabled" {
             self.run.cluster.expect_new_copies(&database.uuid);
         }

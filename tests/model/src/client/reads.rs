@@ -41,9 +41,7 @@ impl Client<'_> {
         // A node that lags may know the name as that of a deleted database.
         let request = entrance.request(&database.uuid, None, &sql);
         let is_fresh = entrance == Entrance::D1
-            || (entrance == Entrance::Hrana
-                && !database.was_edited.get()
-                && database.setting("reads") != "session");
+            || (entrance == Entrance::Hrana && !database.had_session_reads.get());
         let past = self.past_state(database);
         let (promise, first, request) = match self.random.below(9) {
             0 => (

@@ -18,6 +18,8 @@ use super::{DATABASE, POLL_INTERVAL, PROGRESS_MAX, Phase, Workload};
 pub(super) const HOLDER: &str = "replica-1";
 /// How long the holder gets to take a lease, before the setting and the move are requested again.
 const LEASE_WAIT: Duration = Duration::from_secs(5);
+/// After many lapses, a holder must first be steady for a minute.
+const LEASE_EARNED_WITHIN: Duration = PROGRESS_MAX.saturating_add(Duration::from_secs(60));
 
 impl Workload {
     /// Reads at one node until the clients stop. Counts the reads that a replica answers itself while faults are injected.
@@ -52,7 +54,7 @@ impl Workload {
     /// Fails unless the [`HOLDER`] soon answers reads of both protocols itself. So no run passes by forwarding every read.
     pub(super) async fn demand_lease(&self, api: &Api) -> Result<(), String> {
         let (voter, began) = (&self.layout.hosts()[0], Instant::now());
-        while began.elapsed() < PROGRESS_MAX {
+        while began.elapsed() < LEASE_EARNED_WITHIN {
             if self.layout.cells > 1 {
                 self.move_to(api, 0).await?;
             }
@@ -67,7 +69,7 @@ impl Workload {
             }
         }
         Err(format!(
-            "{HOLDER} did not answer plain reads itself within {PROGRESS_MAX:?}"
+            "{HOLDER} did not answer plain reads itself within {LEASE_EARNED_WITHIN:?}"
         ))
     }
 

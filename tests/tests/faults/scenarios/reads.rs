@@ -64,7 +64,10 @@ async fn set_reads(cell: &Cell, reads: &str) {
 /// Waits until writes are acknowledged, and `replica` answers reads itself.
 async fn holds_lease(workload: &mut Workload, replica: &Node) {
     workload.progress(WRITES, PATIENCE).await;
-    workload.local_reads(replica, LOCAL_READS, PATIENCE).await;
+    // After many lapses, a holder must first be steady for a minute.
+    workload
+        .local_reads(replica, LOCAL_READS, 2 * PATIENCE)
+        .await;
 }
 
 /// Thaws a node while reads wait in its sockets, so that it may see them before it learns what it has missed.
