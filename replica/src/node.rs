@@ -249,16 +249,9 @@ impl Names for Replica {
         if !state.own.holds_catalogue || !(is_own || is_listed()) {
             return Ok(());
         }
-        let (directory, read_at) = (
-            demand::directory(state),
-            state.catalogue_read_at.subscribe(),
-        );
-        match directory.wait_until_listed(database, read_at).await? || !is_listed() {
-            true => Ok(()),
-            false => Err(Failure::unavailable(
-                "this replica has not seen the database leave",
-            )),
-        }
+        let read_at = state.catalogue_read_at.subscribe();
+        let directory = demand::directory(state);
+        directory.catch_up(database, read_at, is_listed).await
     }
 
     fn has_catalogue(&self) -> bool {

@@ -186,13 +186,8 @@ impl Leases {
         for holder in &self.state.lock().holders {
             let mut lease = holder.lease.lock();
             for (database, (known, _)) in lease.databases.clone() {
-                lease.set(
-                    database,
-                    Minimum {
-                        position: None,
-                        ..known
-                    },
-                );
+                let position = None;
+                lease.set(database, Minimum { position, ..known });
             }
             holder.has_news.notify_one();
         }
@@ -290,6 +285,10 @@ impl Leases {
         let position = committed().filter(|_| !is_revoked);
         let mut lease = holder.lease.lock();
         lease.set(database, Minimum { ticket, position });
+        if position.is_none() {
+            // Nothing waits for the confirmation of a refusal, because the holder reads only under a registration that was accepted.
+            lease.databases.remove(&database);
+        }
         holder.has_news.notify_one();
         lease.databases.len() <= DATABASES_MAX
     }

@@ -40,11 +40,7 @@ impl Membership {
     pub(crate) async fn report_after_each_term(self: Arc<Self>) {
         let mut serving = self.tracker.serving.subscribe();
         loop {
-            let term = serving
-                .wait_for(Option::is_some)
-                .await
-                .ok()
-                .and_then(|it| *it);
+            let term = (serving.wait_for(Option::is_some).await).map_or(None, |it| *it);
             drop(serving.wait_for(|now| *now != term).await);
             self.report_end_of_leases(term, REPORT_TIMEOUT).await;
         }
@@ -62,13 +58,9 @@ impl Membership {
             // The successor comes first. Until there is one, this voter could restart and grant leases in the same term.
             let url = self.find_successor(term).await?;
             let leases = &self.catalogue.shipper.leases;
-            poll_until(HONOURED_FOR, || leases.have_ended())
-                .await
-                .then_some(())?;
-            self.peers
-                .report_end_of_leases(&url, &LeasesEnded { term })
-                .await
-                .ok()
+            (poll_until(HONOURED_FOR, || leases.have_ended()).await).then_some(())?;
+            let ended = LeasesEnded { term };
+            self.peers.report_end_of_leases(&url, &ended).await.ok()
         };
         let is_reported = matches!(timeout(limit, report).await, Ok(Some(())));
         tracing::debug!(%term, is_reported, "the read leases of a term have ended");

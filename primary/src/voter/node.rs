@@ -295,17 +295,10 @@ impl Names for Primary {
         let Some(leader) = self.tracker.upstream() else {
             return self.confirm_lead(CONFIRM_TIMEOUT).await;
         };
-        let (directory, read_at) = (
-            &self.catalogue.directory,
-            self.catalogue.position.subscribe(),
-        );
+        let directory = &self.catalogue.directory;
         directory.note_leader(directory.own(), leader);
-        match directory.wait_until_listed(database, read_at).await? || !is_listed() {
-            true => Ok(()),
-            false => Err(Failure::unavailable(
-                "this voter has not seen the database leave",
-            )),
-        }
+        let read_at = self.catalogue.position.subscribe();
+        directory.catch_up(database, read_at, is_listed).await
     }
 
     fn uuid_of(&self, database: LocalId) -> DatabaseId {

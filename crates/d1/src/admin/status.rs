@@ -94,11 +94,8 @@ async fn applied_reads(
     let known = || name.and_then(|name| names.resolve(name)).or_else(by_uuid);
     caller.check(known().unwrap_or(query.reads_of), Right::Administer)?;
     let is_own = (gateway.directory.cells()).is_none_or(|cells| query.cell == Some(cells.own.0));
-    let caught_up = timeout(
-        CATCH_UP_TIMEOUT,
-        names.catch_up(query.reads_of, name, is_own),
-    )
-    .await;
+    let catching_up = names.catch_up(query.reads_of, name, is_own);
+    let caught_up = timeout(CATCH_UP_TIMEOUT, catching_up).await;
     let lags = !matches!(caught_up, Ok(Ok(())))
         || (by_uuid().is_none() && is_own && names.has_catalogue());
     Ok((!lags).then(|| known().map(|it| names.reads(it))))

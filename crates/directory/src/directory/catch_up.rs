@@ -12,19 +12,22 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Directory {
     /// Asks for the position of the catalogue that lists a database. If that is the catalogue of this node's cell, waits until
-    /// `read_at` has reached it, and returns true. The caller sets a deadline.
-    pub async fn wait_until_listed(
+    /// `read_at` has reached it. Otherwise fails while this node's copy still `is_listed`. The caller sets a deadline.
+    pub async fn catch_up(
         &self,
         database: DatabaseId,
         mut read_at: watch::Receiver<Option<Position>>,
-    ) -> Result<bool, Failure> {
-        let found = self
-            .find(&database.to_string(), Deadline::after(LOOKUP_TIMEOUT))
-            .await?;
-        let Some(listing) = found.filter(|it| it.cell == self.own()) else {
-            return Ok(false);
+        is_listed: impl Fn() -> bool,
+    ) -> Result<(), Failure> {
+        let (id, deadline) = (database.to_string(), Deadline::after(LOOKUP_TIMEOUT));
+        let found = self.find(&id, deadline).await?;
+        let is_current = match found.filter(|it| it.cell == self.own()) {
+            Some(it) => {
+                let reached = read_at.wait_for(|at| at.is_some_and(|at| at.reached(&it.catalogue)));
+                reached.await.is_ok()
+            }
+            None => !is_listed(),
         };
-        let reached = read_at.wait_for(|at| at.is_some_and(|at| at.reached(&listing.catalogue)));
-        Ok(reached.await.is_ok())
+        (is_current.then_some(())).ok_or_else(|| Failure::unavailable("this node lags behind"))
     }
 }

@@ -140,6 +140,8 @@ async fn leases_have_ended_once_every_holder_has_confirmed_that_or_is_gone() {
     assert!(!leases.have_ended());
     leases.remove(&gone).await;
     assert!(leases.have_ended());
+    // A busy replica asks again at its next read, so some refusal is always on its way.
+    assert!(leases.register(&near, DB, 4, || at(1)) && leases.have_ended());
     drop(revocation);
     assert_eq!(hold(&leases, 4).1, at(1));
     assert!(!leases.have_ended());

@@ -32,7 +32,7 @@ pub enum HolderMessage {
         node: NodeId,
         region: Region,
         /// Whether the holder heeds [`Update::is_refused`]. 0.4.0 does not.
-        #[serde(default)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         heeds_refusals: bool,
     },
     /// Asks for a lease.

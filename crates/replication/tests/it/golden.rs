@@ -166,9 +166,14 @@ fn source_messages_are_written_and_read_as_ever() {
 #[test]
 fn lease_messages_are_written_and_read_as_ever() {
     let (database, ticket, number) = (database(), u64::MAX, 3);
-    let (node, region) = (NodeId(9), "WEUR".parse().unwrap());
+    let hello = |heeds_refusals| HolderMessage::Hello {
+        node: NodeId(9),
+        region: "WEUR".parse().unwrap(),
+        heeds_refusals,
+    };
     for (name, want) in [
-        ("hello", HolderMessage::Hello { node, region }),
+        ("hello", hello(false)),
+        ("hello-heeding-refusals", hello(true)),
         ("renew", HolderMessage::Renew),
         ("ping", HolderMessage::Ping),
         ("register", HolderMessage::Register { database, ticket }),
@@ -178,11 +183,16 @@ fn lease_messages_are_written_and_read_as_ever() {
         let stored = golden(&format!("v1/lease-{name}.bin"), &want.encode());
         assert_eq!(HolderMessage::decode(&stored).unwrap(), want, "{name}");
     }
-    for (name, position) in [("update", Some(position())), ("revocation", None)] {
+    for (name, position) in [
+        ("update", Some(position())),
+        ("revocation", None),
+        ("refusal", None),
+    ] {
         let want = Update {
             number,
             minimums: [(database, Minimum { ticket, position })].into(),
             is_reply: true,
+            is_refused: name == "refusal",
         };
         let stored = golden(&format!("v1/lease-{name}.bin"), &want.encode());
         assert_eq!(Update::decode(&stored).unwrap(), want, "{name}");
