@@ -28,7 +28,7 @@ pub(crate) struct RebuildCheck {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the search index {0} would no longer match its content. Keep the rowids and the indexed columns, or end the migration with \
-     `INSERT INTO {0} ({0}) VALUES ('rebuild');`{1}"
+     `INSERT INTO {0} ({0}) VALUES ('rebuild');` If its content table is renamed or dropped, drop the index too{1}"
 )]
 pub(crate) struct StaleSearch(String, String);
 
