@@ -154,7 +154,6 @@ impl Attributes {
     pub fn of_undeleted(&self, uuid: DatabaseId) -> Self {
         Self {
             first_uuid: self.first_uuid.or(Some(uuid)),
-            foreign_keys_off: BTreeMap::new(),
             ..self.clone()
         }
     }

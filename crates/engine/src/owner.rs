@@ -615,13 +615,15 @@ impl Owner {
             return damaged;
         }
         if let Some((bytes, max)) = too_large {
+            let text = if let RunError::Sql(error) = error {
+                error.text
+            } else {
+                None
+            };
             return ExecuteError::TooLarge {
                 bytes,
                 max,
-                text: match error {
-                    RunError::Sql(error) => error.text,
-                    _ => None,
-                },
+                text,
                 vector_index: self.sql.take_large_index(),
             };
         }

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::DatabaseId;
 use tidemark_protocol::connection_state::{ConnectionState, TokenTag};
 use tidemark_protocol::sql::{Verb, head};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::stream::{Stop, Stream};
@@ -78,13 +78,14 @@ impl Stream<'_> {
         }
     }
 
-    /// Tells the leader what the request has said, if it must know. Call this after the request's last statement.
-    pub(super) async fn report_foreign_keys(&self) -> Result<(), Stop> {
+    /// Tells the leader what the request has said, if it must know. Call this after the request's last statement. `was_open` says
+    /// whether the request has come with an open transaction.
+    pub(super) async fn report_foreign_keys(&self, was_open: bool) -> Result<(), Stop> {
         let (database, token) = (self.database, self.caller.token_tag());
         let recently_off = &self.gateway.recently_off;
         let are_on = match self.foreign_keys {
-            // A request that has begun a transaction or has written cannot start over at the leader.
-            ForeignKeys::Off if !self.wrote && !self.is_mid_step => {
+            // A transaction that was begun after the PRAGMA uses it.
+            ForeignKeys::Off if self.state.open.is_none() => {
                 recently_off.note((database, token));
                 false
             }
@@ -94,13 +95,19 @@ impl Stream<'_> {
             {
                 true
             }
-            _ => return Ok(()),
+            ForeignKeys::Nothing | ForeignKeys::Off | ForeignKeys::OffAndUsed | ForeignKeys::On => {
+                return Ok(());
+            }
         };
         let noted = (self.caller).note_foreign_keys(database, are_on, &self.options);
         match noted.await {
             Ok(None) => Ok(()),
-            // Only the `ON` is lost. That can keep rows or refuse a drop, but it deletes nothing.
-            _ if self.wrote || self.is_mid_step => Ok(()),
+            // Such a request cannot start over at the leader. A lost `ON` can keep rows or refuse a drop, but it deletes nothing.
+            _ if are_on && (self.wrote || self.is_mid_step) => Ok(()),
+            _ if self.wrote || (self.is_mid_step && was_open) => {
+                let text = "the statements have run, but the leader may lack the PRAGMA foreign_keys=OFF after them: send that again";
+                Err(Stop::Failed(Failure::new(FailureKind::Unknown, text)))
+            }
             Ok(Some(why)) => Err(Stop::Forward(why)),
             Err(failure) => Err(Stop::Failed(failure)),
         }

@@ -118,7 +118,8 @@ impl Routable for RoutedJob<'_> {
             }
             let mut answered = job.answer(&mut stream).await;
             if stream.foreign_keys != ForeignKeys::Nothing && answered.is_ok() {
-                answered = Box::pin(stream.report_foreign_keys()).await.and(answered);
+                let reported = stream.report_foreign_keys(job.baton.state.open.is_some());
+                answered = Box::pin(reported).await.and(answered);
             }
             match answered {
                 Ok(reply) => {

@@ -15,8 +15,12 @@ use super::Leader;
 use crate::catalogue::describe;
 use crate::pipeline::WriteResult;
 
-/// The most tokens that a database lists for their `PRAGMA foreign_keys=OFF`. Some never send `ON`, so the oldest makes room.
-const FOREIGN_KEYS_OFF_MAX: usize = 32;
+/// How many tokens a database always lists for their `PRAGMA foreign_keys=OFF`. Some never send `ON`, so older ones make room.
+const FOREIGN_KEYS_OFF_KEPT: usize = 32;
+/// A token that makes room is unprotected, so its PRAGMA must be at least this old.
+const FOREIGN_KEYS_OFF_KEPT_MS: u64 = 3_600_000;
+/// The most tokens that a database lists.
+const FOREIGN_KEYS_OFF_MAX: usize = 1024;
 
 impl Leader<'_> {
     pub(crate) async fn delete(
@@ -181,15 +185,36 @@ impl Leader<'_> {
             let sender = (self.term, database, token);
             self.context.earlier_pragmas.turn_off(sender, is_listed);
         }
-        if is_listed != are_on {
+        let (tag, now_ms, off) = (
+            token.to_string(),
+            self.now_ms(),
+            &attributes.foreign_keys_off,
+        );
+        let age_ms = |at_ms: &u64| now_ms.saturating_sub(*at_ms);
+        let is_fresh = off
+            .get(&tag)
+            .is_some_and(|at| age_ms(at) < FOREIGN_KEYS_OFF_KEPT_MS / 6);
+        if (are_on && !is_listed) || (!are_on && is_fresh) {
             return Ok(());
         }
-        let (tag, at_ms) = (token.to_string(), (!are_on).then(|| self.now_ms()));
         let mut statements = vec![databases::touch(database)];
-        statements.extend(settings::set_foreign_keys_off(database, &tag, at_ms));
-        let mut listed = Vec::from_iter(&attributes.foreign_keys_off);
-        listed.sort_by_key(|(_, at_ms)| std::cmp::Reverse(**at_ms));
-        for (oldest, _) in listed.into_iter().skip(FOREIGN_KEYS_OFF_MAX - 1) {
+        statements.extend(settings::set_foreign_keys_off(
+            database,
+            &tag,
+            (!are_on).then_some(now_ms),
+        ));
+        let mut others = Vec::from_iter(off.iter().filter(|(it, _)| **it != tag));
+        others.sort_by_key(|(_, at_ms)| age_ms(at_ms));
+        let young = others.partition_point(|(_, at_ms)| age_ms(at_ms) < FOREIGN_KEYS_OFF_KEPT_MS);
+        if young >= FOREIGN_KEYS_OFF_MAX && !is_listed {
+            return Err(Failure::bad_request(format!(
+                "{young} tokens have sent PRAGMA foreign_keys=OFF to this database within an hour, and no ON: use one token for longer"
+            )));
+        }
+        for (oldest, _) in others
+            .into_iter()
+            .skip(young.max(FOREIGN_KEYS_OFF_KEPT - 1))
+        {
             statements.extend(settings::set_foreign_keys_off(database, oldest, None));
         }
         drop(catalogue);

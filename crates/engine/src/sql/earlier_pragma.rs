@@ -78,15 +78,24 @@ impl EarlierPragma {
         }
     }
 
-    /// Notes a statement that has written.
-    pub(super) fn note(&self, sql: &str) {
+    /// Notes a statement that has written, and the tables that it has read through views and triggers.
+    pub(super) fn note(&self, sql: &str, read_indirectly: &[String]) {
         let (step, mut state) = (Step::of(sql), self.0.lock());
         let known = |table: &str| state.copied.get(&hash(table)).copied();
         let (names, was_dropped) = match step {
-            Step::Copy(copy) if head(sql).verb != Verb::Update => (copy.names, false),
+            Step::Copy(copy) if head(sql).verb != Verb::Update => {
+                ([&copy.names, read_indirectly].concat(), false)
+            }
             Step::Drop(table) if known(&table).is_some() => (vec![table], true),
             Step::Rename { from, to } if known(&from) == Some(false) => (vec![to], false),
-            _ => return,
+            Step::Drop(_)
+            | Step::Empty(_)
+            | Step::Copy(_)
+            | Step::Rename { .. }
+            | Step::RenameColumn { .. }
+            | Step::DropColumn(_)
+            | Step::Savepoint(_)
+            | Step::Other => return,
         };
         for name in names {
             match state.copied.len() < NAMES_MAX || was_dropped {

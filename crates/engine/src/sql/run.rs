@@ -262,7 +262,7 @@ impl Sql {
         if let Some(earlier) = &run.earlier_pragma
             && !is_read_only
         {
-            earlier.note(prepared.sql());
+            earlier.note(prepared.sql(), &prepared.facts().read_indirectly);
         }
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;

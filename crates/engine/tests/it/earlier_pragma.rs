@@ -75,6 +75,16 @@ fn the_drop_of_a_copied_table_keeps_the_rows_that_refer_to_it() {
             "DROP TABLE IF EXISTS main.[ROOM]",
         ],
         &[COPY, "ALTER TABLE room RENAME TO old", "DROP TABLE old"],
+        &[
+            "CREATE VIEW v AS SELECT * FROM Room",
+            "INSERT INTO new (id) SELECT id FROM v",
+            DROP,
+        ],
+        &[
+            "CREATE VIEW v AS SELECT * FROM Room",
+            "CREATE TABLE kept AS SELECT * FROM v",
+            DROP,
+        ],
     ] {
         for knows_all_copies in [true, false] {
             assert_eq!(

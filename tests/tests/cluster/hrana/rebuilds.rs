@@ -81,6 +81,23 @@ async fn a_pragma_that_its_own_stream_uses_neither_begins_nor_ends_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pragma_at_the_end_of_other_statements_counts() {
+    let (cell, _) = with_shop().await;
+    let node = &cell.replicas[0];
+    for before in [
+        "INSERT INTO t (a) SELECT max(a) + 1 FROM t",
+        "BEGIN; INSERT INTO t (a) SELECT max(a) + 1 FROM t; COMMIT",
+        "BEGIN; SELECT * FROM t; COMMIT",
+    ] {
+        run(node, &FILL).await;
+        let text = json!([{ "type": "sequence", "sql": format!("{before}; {OFF}") }]);
+        pipeline(node, &Value::Null, &text).await;
+        run_apart(node, &[COPY, DROP, RENAME, ON]).await;
+        assert_eq!(posts(node).await, "2", "{before}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_failover_the_drop_is_refused_and_the_rebuild_can_begin_again() {
     let (mut cell, leader) = with_shop().await;
     run(&cell.replicas[0], &FILL).await;
