@@ -29,9 +29,15 @@ impl Holder {
             .unwrap();
     }
 
+    /// Returns the next update that says something. An empty one may follow a reply that has taken its minimums along.
     async fn next(&mut self) -> Update {
-        let frame = timeout(Duration::from_secs(20), self.0.next()).await;
-        Update::decode(&frame.unwrap().unwrap().unwrap().into_data()).unwrap()
+        loop {
+            let frame = timeout(Duration::from_secs(20), self.0.next()).await;
+            let update = Update::decode(&frame.unwrap().unwrap().unwrap().into_data()).unwrap();
+            if update.is_reply || !update.minimums.is_empty() {
+                return update;
+            }
+        }
     }
 
     async fn minimum(&mut self, database: LocalId) -> Option<Position> {
