@@ -239,6 +239,8 @@ impl StreamClient {
             stream: &self.stream,
             outbox: &outbox,
         };
+        // A child leaves the leader as soon as a parent can serve it, and writes would then wait for its lease.
+        let takes_lease = grants_leases && self.state.config.parents.is_empty();
         let (sink, stream) = socket.split();
         let (quiet, is_quiet) = watch::channel(false);
         let unanswered = self.wait_for_probe_timeout(read.clone());
@@ -256,7 +258,7 @@ impl StreamClient {
             parent = self.find_better_parent(&source) => ConnectionEnd::BetterParent(Box::new(parent)),
             error = unanswered, if source.is_parent => ConnectionEnd::Lost(error),
             never = self.ask(&source) => match never {},
-            never = self.hold_lease(&source, introduction), if grants_leases => match never {},
+            never = self.hold_lease(&source, introduction), if takes_lease => match never {},
         }
     }
 
