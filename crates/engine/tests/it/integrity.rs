@@ -226,7 +226,7 @@ async fn a_check_without_time_or_memory_or_pages_is_incomplete() {
     assert_incomplete(&check_within(&node, Duration::ZERO).await, "");
 
     let pool = &node.database.budget().statement_bytes;
-    let all = pool.reserve_anyway(Holder::NODE, 2 * pool.size());
+    let all = pool.reserve_anyway(Holder::NODE, pool.size() + pool.size() / 2);
     assert_incomplete(&check(&node).await, "memory");
     drop(all);
     assert_eq!(check(&node).await, Integrity::Sound);
