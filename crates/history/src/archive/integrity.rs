@@ -224,7 +224,7 @@ mod tests {
 
         let open = voter.wake(orders.id()).await.unwrap();
         let pool = &open.database().budget().statement_bytes;
-        let _all = pool.reserve_anyway(Holder::NODE, 2 * pool.size());
+        let _all = pool.reserve_anyway(Holder::NODE, pool.size() + pool.size() / 2);
         archive.check_due(&*voter, &mut results).await;
         assert_eq!(figures(archive), (3, 1, 1));
 

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidemark_tests::{Cluster, Place, wait};
+use reqwest::Method;
+use tidemark_protocol::headers::DELIVERED;
+use tidemark_tests::{Api, Cluster, Place, wait};
 
 use super::{exposition, queries};
 use crate::node_program;
@@ -14,7 +16,9 @@ const OF_PROMETHEUS: &str = "up";
 /// A query for a metric that no node exports silently gives an empty panel, or an alert that never fires.
 #[tokio::test]
 async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
-    let cluster = Cluster::start(node_program(), &[Place::near("WEUR")]).await;
+    let places = [Place::near("WEUR"), Place::near("APAC")];
+    let mut cluster = Cluster::start(node_program(), &places).await;
+    let_lease_lapse(&mut cluster).await;
     let replica = &cluster.replicas[0];
     let session = Cluster::client(replica)
         .database("shop")
@@ -52,6 +56,29 @@ async fn alerts_and_dashboard_name_metrics_that_nodes_show() {
         asked.extend(query.metrics());
     }
     assert!(asked.len() > 30, "{asked:?}");
+}
+
+/// Kills the last replica while it has a read lease, and removes it. A leader shows the metric of lapses only after one.
+async fn let_lease_lapse(cluster: &mut Cluster) {
+    let (api, mut holder) = (
+        cluster.primary.api(),
+        cluster.replicas.pop().expect("a replica"),
+    );
+    let (path, headers) = (Api::path(""), [("content-type", "application/json")]);
+    let body = r#"{"name": "leased", "reads": "global"}"#.to_owned();
+    let created = api.send(Method::POST, &path, &headers, body).await;
+    assert_eq!(created.expect("the node answers").status, 200);
+    wait::soon("the replica reads under a lease", async || {
+        let read = holder.api().query("leased", "SELECT 1").send().await.ok()?;
+        (read.header(DELIVERED)?.contains("reads=global")).then_some(())
+    })
+    .await;
+    holder.kill();
+    wait::soon("the leader counts the lapse", async || {
+        let metrics = api.get("/metrics").await.ok()?.text;
+        metrics.contains("holder_lapses_total{").then_some(())
+    })
+    .await;
 }
 
 /// Fails unless the manual lists each metric as the nodes describe it. `TIDEMARK_BLESS=1` writes those rows anew. Other rows
