@@ -203,6 +203,7 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
             let voter = &mut cell.voters[at];
             voter.set_point(&Point::Crash { name, nth: 1 }).await;
             workload.progress(PROGRESS, PATIENCE).await;
+            applies_or_dies(voter).await;
             signal(voter.pid(), "TERM");
             voter.dies_at(name, PATIENCE).await;
             revive(voter).await;
@@ -221,6 +222,20 @@ async fn voters_that_die_anywhere_on_the_path_of_a_write_lose_nothing() {
         }
     }
     check_run(workload, cell).await;
+}
+
+/// Waits until a voter has applied another write, or has crashed. One that has just started may lag while the others make progress.
+async fn applies_or_dies(voter: &Node) {
+    let (api, mut first) = (voter.api(), None);
+    wait::until("the voter applies a write", PATIENCE, async || {
+        let Ok(status) = api.status().await else {
+            return Some(());
+        };
+        let all = status.databases.iter();
+        let applied: u64 = all.map(|it| it.position.seq.0).sum();
+        (*first.get_or_insert(applied) < applied).then_some(())
+    })
+    .await;
 }
 
 /// Restarts two voters together, because neither becomes ready without the other.
