@@ -10,8 +10,11 @@ use tidemark_catalogue::replicas::ReplicaRecord;
 use tidemark_consensus::Consensus;
 use tidemark_engine::OpenDatabase;
 use tidemark_history::Archive;
+use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::node::Revocations;
 use tidemark_protocol::{LocalId, NodeId, Position, Reads, Region, Term};
+use tidemark_replication::stream::Restricted;
 use tidemark_replication::{Source, Withheld};
 use tokio::sync::{RwLock, watch};
 
@@ -95,6 +98,25 @@ impl Source for VoterSource {
         let members = self.consensus.members().members;
         let voters = members.into_iter().filter(|member| member.voter);
         voters.map(|voter| (voter.node, voter.address)).collect()
+    }
+
+    fn restrictions(&self, database: LocalId) -> (Revocations, Option<Restricted>) {
+        let (revoked, restrictions) = match &*self.databases.context.catalogue.read() {
+            Some(catalogue) => (
+                catalogue.revocations(),
+                catalogue.get(database).map(|it| it.attributes.restrictions),
+            ),
+            None => Default::default(),
+        };
+        // The position is read afterwards, so the catalogue at it has these restrictions or newer ones.
+        let restricted = |restrictions| {
+            Some(Restricted {
+                catalogue: self.databases.position(LocalId::CATALOGUE)?,
+                restrictions,
+            })
+        };
+        let restrictions = restrictions.filter(|it| *it != Restrictions::default());
+        (revoked, restrictions.and_then(restricted))
     }
 
     fn follow(&self, database: LocalId, _: Option<Position>, _: &Region) -> Result<(), Withheld> {

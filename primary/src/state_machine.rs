@@ -11,6 +11,7 @@ use std::collections::HashSet;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -234,6 +235,8 @@ async fn save(
 #[async_trait]
 impl Machine for StateMachine {
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
+        // An installation that has failed is not tried again if the log serves instead.
+        (self.databases.context.is_installing).store(false, Ordering::SeqCst);
         for entry in entries {
             if self.committed.index >= Some(entry.index) {
                 continue;
@@ -250,8 +253,11 @@ impl Machine for StateMachine {
         let failed = |error| MachineError::new("take over a peer's databases", error);
         let manifest = Manifest::decode(&bytes)
             .map_err(|error| MachineError::new("read a peer's manifest", error))?;
+        let is_installing = &self.databases.context.is_installing;
+        is_installing.store(true, Ordering::SeqCst);
         let taken = self.installer.install(&manifest, &self.committed, source);
         taken.await.map_err(failed)?;
+        is_installing.store(false, Ordering::SeqCst);
         fail::fail_point!("primary::before_chain");
         save(
             Arc::clone(&self.file),

@@ -30,6 +30,17 @@ pub struct ConnectionState {
 #[display("{_0:08x}")]
 pub struct TokenTag(pub u32);
 
+/// A `PRAGMA foreign_keys` that outlasts its request, as the leader is told of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ForeignKeysPragma {
+    /// It ends the token's earlier `OFF`.
+    On,
+    /// No table was copied since.
+    Off,
+    /// The request has gone on to copy a table, before the leader knew of the PRAGMA.
+    OffBeforeCopy,
+}
+
 /// The values of SQLite's functions of the same names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Counters {

@@ -26,6 +26,8 @@ pub enum Feature {
     ReadLeases,
     /// 0.4.0: the member's SQL functions give corrected results, and it reports its clock.
     CorrectedResults,
+    /// 0.5.0: the replica accepts the revoked tokens and a database's restrictions ahead of the transactions that followed them.
+    Restrictions,
 }
 
 impl Feature {
@@ -40,6 +42,7 @@ impl Feature {
             Self::Parents => "child",
             Self::Children => "children",
             Self::ReadLeases => "lease",
+            Self::Restrictions => "restrictions",
             Self::CorrectedResults => return None,
         })
     }

@@ -277,6 +277,9 @@ pub struct RevokedToken {
     pub expires: Option<u64>,
 }
 
+/// The expiry of each revoked token, by its identifier. Clones compare in constant time.
+pub type Revocations = std::sync::Arc<std::collections::BTreeMap<String, Option<u64>>>;
+
 impl RevokedToken {
     /// The longest identifier, in bytes.
     pub const ID_BYTES_MAX: usize = 128;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_host::DiskPath;
-use tidemark_protocol::node::RefusedSource;
+use tidemark_protocol::node::{RefusedSource, Revocations};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Region, Term};
 use tidemark_replication::stream::Introduction;
@@ -40,6 +40,8 @@ pub(crate) struct CellStream {
     pub(crate) terms: TermFile,
     pub(crate) probes: FreshnessProbes,
     pub(crate) lease: ReadLease,
+    /// The revoked tokens that the source has last listed. The catalogue or the settings here may lack some.
+    pub(crate) revoked: Mutex<Revocations>,
     pub(crate) heartbeat: Arc<Age>,
     /// The upstream's handshake, from which a new child replica gets its cluster and cell.
     pub(crate) upstream: OnceLock<Introduction>,
@@ -79,6 +81,7 @@ impl CellStream {
             terms: TermFile::open(directory)?,
             probes: FreshnessProbes::default(),
             lease: ReadLease::default(),
+            revoked: Mutex::default(),
             heartbeat: Arc::new(Age::default()),
             upstream: OnceLock::new(),
             uses: watch::Sender::new(0),

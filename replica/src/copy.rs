@@ -30,7 +30,7 @@ use tidemark_engine::{Control, Database};
 use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, Strand};
 use tidemark_protocol::{LocalId, Position, Transaction};
-use tidemark_replication::stream::{Pages, ReplicaMessage};
+use tidemark_replication::stream::{Pages, ReplicaMessage, Restricted};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -68,6 +68,8 @@ pub(crate) struct DatabaseCopy {
     used_at: AtomicU64,
     /// The size in bytes and the number of tables when the files were last closed, if they were ever open.
     measured: Mutex<Option<(u64, u64)>>,
+    /// The restrictions that the source has last named. The box keeps a copy without any small.
+    pub(crate) restricted: Mutex<Option<Box<Restricted>>>,
 }
 
 /// An open database, held by its `DatabaseCopy` and by every read in flight.
@@ -182,6 +184,7 @@ impl DatabaseCopy {
             }),
             strand,
             measured: Mutex::default(),
+            restricted: Mutex::default(),
         });
         if let Some(outbox) = outbox {
             copy.send(Command::Connected(Arc::clone(outbox)));

@@ -161,6 +161,11 @@ impl Demand {
         Some(self.table.read().get(id)?.listing.cell)
     }
 
+    /// Returns the position of the catalogue from which a database's listing was taken.
+    pub(crate) fn listed_at(&self, id: LocalId) -> Option<Position> {
+        Some(self.table.read().get(id)?.listing.catalogue)
+    }
+
     /// Returns the newest position of a cell's catalogue, among `known` and those in that cell's listings.
     pub(crate) fn catalogue_position(
         &self,

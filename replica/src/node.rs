@@ -218,8 +218,8 @@ impl Names for Replica {
     }
 
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
-        let listed = listed(&self.state, database, |it| it.attributes.restrictions);
-        listed
+        (self.state.newer_restrictions(database))
+            .or_else(|| listed(&self.state, database, |it| it.attributes.restrictions))
             .or_else(|| self.state.demand.attribute(database, |it| it.restrictions))
             .unwrap_or_default()
     }
@@ -278,10 +278,11 @@ impl Names for Replica {
     }
 
     fn is_revoked(&self, token: &str) -> bool {
-        match self.state.catalogue() {
+        let is_listed = match self.state.catalogue() {
             Some(catalogue) => catalogue.is_revoked(token),
             None => self.state.demand.settings.is_revoked(token),
-        }
+        };
+        is_listed || self.state.is_revoked_at_a_source(token)
     }
 }
 

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::{Catalogue, CatalogueReading};
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, on_thread, poll_until};
+use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::catalogue::CatalogueEntry;
 use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::{CellId, Cells};
@@ -202,6 +203,24 @@ impl ReplicaState {
             .tasks
             .spawn("follow another cell", client.run(self.stop.clone()));
         Some(others.entry(cell).or_insert(stream).begin_use())
+    }
+
+    /// Whether the source of any stream has listed this token as revoked.
+    pub(crate) fn is_revoked_at_a_source(&self, token: &str) -> bool {
+        let lists = |stream: &Arc<CellStream>| stream.revoked.lock().contains_key(token);
+        lists(&self.own) || self.others.lock().values().any(lists)
+    }
+
+    /// Returns the restrictions that a database's source has named, unless the catalogue or the listing here is as new.
+    pub(crate) fn newer_restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
+        let copy = self.copy_by_uuid(uuid)?;
+        let named = *copy.restricted.lock().as_deref()?;
+        let known = match copy.stream().holds_catalogue {
+            true => *self.catalogue_read_at.borrow(),
+            false => self.demand.listed_at(copy.id()),
+        };
+        let is_newer = known.is_none_or(|at| !at.reached(&named.catalogue));
+        is_newer.then_some(named.restrictions)
     }
 
     /// Gives all read leases back, so that no write waits for this replica after its stop.

@@ -443,6 +443,15 @@ impl StreamClient {
                 self.stream.probes.record_reply(stamp);
             }
             SourceMessage::Voters { voters } => self.stream.sources.set_voters(voters),
+            SourceMessage::Revoked { tokens } => *self.stream.revoked.lock() = tokens,
+            SourceMessage::Restricted {
+                database,
+                restricted,
+            } => {
+                if let Some(copy) = self.copy(database) {
+                    *copy.restricted.lock() = Some(Box::new(restricted));
+                }
+            }
             SourceMessage::Welcome { .. } => {
                 return Err(ConnectionError::Protocol("a second welcome".to_owned()));
             }

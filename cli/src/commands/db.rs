@@ -11,6 +11,7 @@ mod history;
 mod moves;
 mod reads;
 mod restore;
+pub(crate) mod slow_queries;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -101,6 +102,8 @@ enum Command {
     History(history::Args),
     /// Show what differs between two states, or between a branch and its parent
     Diff(diff::Args),
+    /// List the queries that cost most at all nodes, and the indexes that would help them
+    SlowQueries(slow_queries::Args),
     /// Bring a database back to a past state
     Restore(restore::Args),
 }
@@ -177,6 +180,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Branch { database, name, at } => databases.branch(&database, &name, at).await,
         Command::History(args) => databases.history(args).await,
         Command::Diff(args) => databases.diff(args).await,
+        Command::SlowQueries(args) => databases.slow_queries(args).await,
         Command::Restore(args) => databases.restore(args).await,
     }
 }

@@ -136,6 +136,14 @@ impl Definition {
         }
     }
 
+    /// Returns the name of the definition whose [`Self::precondition`] this is.
+    pub fn name_in(precondition: &Statement) -> Option<&str> {
+        let Some(Value::Text(name)) = precondition.params.first() else {
+            return None;
+        };
+        Some(name)
+    }
+
     /// Binds the statements of a read, without the precondition. `arguments` is a JSON object.
     pub fn bind_read(&self, arguments: &[u8], claims: &Claims) -> Result<Transaction<'_>, Failure> {
         if !self.is_read() {

@@ -10,7 +10,7 @@ use tidemark_protocol::catalogue::{EpochEnd, Origin};
 use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::cluster::CommitScope;
 use tidemark_protocol::embedded::Generations;
-use tidemark_protocol::node::RevokedToken;
+use tidemark_protocol::node::{Revocations, RevokedToken};
 use tidemark_protocol::placement::Cells;
 use tidemark_protocol::{
     BookmarkKey, CatalogueEntry, ClusterId, DatabaseId, Failure, Incarnation, LocalId, NodeId,
@@ -47,8 +47,7 @@ struct CellMetadata {
     clock_steps: Vec<ClockStep>,
     are_members_upgraded: bool,
     cells: Option<Arc<Cells>>,
-    /// The expiry of each revoked token, by token id.
-    revoked: BTreeMap<String, Option<u64>>,
+    revoked: Revocations,
     /// The generations of embedded replicas, by database name.
     embedded: BTreeMap<String, Generations>,
     /// The previous identity of each undeleted database.
@@ -305,6 +304,10 @@ impl Catalogue {
     /// Whether the signed token with this id was revoked.
     pub fn is_revoked(&self, token: &str) -> bool {
         self.meta.revoked.contains_key(token)
+    }
+
+    pub fn revocations(&self) -> Revocations {
+        Arc::clone(&self.meta.revoked)
     }
 
     /// Returns all revoked tokens, including some that have expired since.

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::http::{envelope, paths};
+use tidemark_protocol::Right;
 use tidemark_protocol::d1::{ACCOUNT, Account, Membership, ResultInfo, TokenStatus, User};
 
 use crate::call::{Call, Reply};
@@ -12,6 +13,13 @@ use crate::call::{Call, Reply};
 #[derive(Deserialize)]
 struct PageQuery {
     page: Option<String>,
+}
+
+/// The database on which a token's rights are asked for. It need not exist.
+#[derive(Deserialize)]
+struct RightsQuery {
+    rights_on: String,
+    uuid: Option<String>,
 }
 
 pub(crate) async fn accounts(call: Call<'_>, _: Body) -> Reply {
@@ -31,8 +39,17 @@ pub(crate) async fn user(_: Call<'_>, _: Body) -> Reply {
     Ok(envelope::success(&User::default(), None))
 }
 
-pub(crate) async fn token(_: Call<'_>, _: Body) -> Reply {
-    Ok(envelope::success(&TokenStatus::default(), None))
+pub(crate) async fn token(call: Call<'_>, _: Body) -> Reply {
+    let mut status = serde_json::json!(TokenStatus::default());
+    if let Ok(RightsQuery { rights_on, uuid }) = call.parameters() {
+        let names = Vec::from_iter([&*rights_on].into_iter().chain(uuid.as_deref()));
+        for (key, names) in [("rights", &names[..]), ("rights_anywhere", &[])] {
+            let granted = call.caller.granted(names);
+            let rights = Right::ALL.into_iter().filter(|it| granted.has(*it));
+            status[key] = rights.map(Right::name).collect();
+        }
+    }
+    Ok(envelope::success(&status, None))
 }
 
 /// Returns a list with one item on its first page. Clients continue until a page is empty.

@@ -509,13 +509,13 @@ fn query_group(query: &Query) -> Value {
     json!({
         "count": stats.count,
         "sum": {
-            "queryDurationMs": milliseconds(stats.duration),
+            "queryDurationMs": stats.total_ms,
             "rowsRead": stats.rows_read,
             "rowsWritten": stats.rows_written,
             "rowsReturned": stats.rows_returned,
         },
         "avg": {
-            "queryDurationMs": average(milliseconds(stats.duration), stats.count),
+            "queryDurationMs": stats.mean_ms(),
             "rowsRead": of(stats.rows_read),
             "rowsWritten": of(stats.rows_written),
             "rowsReturned": of(stats.rows_returned),

@@ -18,7 +18,8 @@ use tidemark_protocol::usage::USAGE_PATH;
 
 use crate::admin::map::CellMaps;
 use crate::admin::{
-    audit, copies, erasure, index_advice, load, matching, replicas, revocation, status, usage,
+    audit, copies, erasure, index_advice, load, matching, replicas, revocation, slow_queries,
+    status, usage,
 };
 use crate::call::{Variables, admit};
 use crate::time_travel::{compare, search};
@@ -128,6 +129,7 @@ fn entries() -> Vec<Entry<D1Gateway>> {
         post "/tidemark/v1/databases/{database}/integrity_check" => copies::check_integrity, Verify;
         get "/tidemark/v1/databases/{database}/replicas" => copies::replicas, Status;
         post "/tidemark/v1/databases/{database}/suggest-index" => index_advice::suggest, Analytics;
+        get "/tidemark/v1/databases/{database}/slow-queries" => slow_queries::list, Analytics;
         get "/tidemark/v1/tokens/revoked" => revocation::list, Tokens;
         post "/tidemark/v1/tokens/revoked" => revocation::revoke, Tokens;
         get "/tidemark/v1/audit" => audit::list, Audit;

@@ -74,6 +74,11 @@ impl<'r> Call<'r> {
         Ok(query.map_err(|it| malformed(&it.body_text()))?.0)
     }
 
+    /// Returns this call with another head, for the handler of another route.
+    pub(crate) fn with_head(self, head: &'r Parts) -> Self {
+        Self { head, ..self }
+    }
+
     /// Does `work` if this node leads the home cell, and otherwise returns that leader's answer.
     pub(crate) async fn at_home<F: Future<Output = Reply> + Send>(
         self,

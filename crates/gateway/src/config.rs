@@ -66,6 +66,8 @@ pub struct GatewayConfig {
     pub changes: Option<Arc<dyn ChangeSource>>,
     /// Serves live queries and reads by GET.
     pub queries: Option<Arc<dyn QuerySource>>,
+    /// The statistics in which `queries` counts its runs. Without them, the gateway keeps its own.
+    pub statistics: Option<Arc<crate::statistics::Statistics>>,
 }
 
 impl GatewayConfig {
@@ -86,6 +88,7 @@ impl GatewayConfig {
             regions: Regions::default(),
             changes: None,
             queries: None,
+            statistics: None,
         }
     }
 }

@@ -20,7 +20,6 @@ use tidemark_net::ClusterSecret;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, Retry, headers,
-    node,
 };
 use tidemark_router::forwarder::{Forwarder, check_cluster};
 use tidemark_router::trace;
@@ -90,7 +89,7 @@ pub struct Gateway {
     pub metrics: Metrics,
     /// All metrics of the process, for `/metrics`.
     pub(crate) registry: Registry,
-    pub statistics: Statistics,
+    pub statistics: Arc<Statistics>,
     /// Measures the requests of each database. `Budget::sql_load` measures their statements.
     pub request_load: Meter<DatabaseId>,
     pub transfer_resources: Arc<TransferResources>,
@@ -153,7 +152,9 @@ impl Gateway {
             environment,
             metrics,
             registry,
-            statistics: Statistics::new(budget.statistics_bytes.clone()),
+            statistics: config
+                .statistics
+                .unwrap_or_else(|| Arc::new(Statistics::new(budget.statistics_bytes.clone()))),
             request_load: Meter::default(),
             transfer_resources: TransferResources::new(config.spool, budget),
         }
@@ -198,13 +199,6 @@ impl Gateway {
         options: &RequestOptions,
     ) -> impl Future<Output = Result<HeldBody, Failure>> {
         self.admission.read(head, body, options.deadline)
-    }
-
-    /// Counts a query that this node has answered.
-    pub fn count_query(&self, database: DatabaseId, query: &Arc<str>, answer: &node::Answer) {
-        let (bytes, now_ms) = (answer.results.len(), self.environment.clock.unix_ms());
-        self.statistics
-            .count(database, query, &answer.tally, bytes, now_ms);
     }
 
     /// Returns the caller of a request, by the token in its head.

@@ -136,13 +136,13 @@ impl Routable for SqlRequest<'_> {
             Purpose::Gateway
         };
         let limit = execute.call.limit;
-        let answer = match await_outcome(limit, caller.execute_for(purpose, execute)).await? {
+        let run = gateway.begin_query(database, query, None);
+        let executed = await_outcome(limit, caller.execute_for(purpose, execute)).await;
+        run.end(&executed);
+        let answer = match executed? {
             Executed::Answer(answer) => answer,
             Executed::Forward(why) => return Ok(Attempt::Forward(why)),
         };
-        if let Some(query) = &query {
-            gateway.count_query(database, query, &answer);
-        }
         if is_query && answer.repeated && !self.matches_shape(&answer.results) {
             return Ok(Attempt::Done(SqlOutcome::WrongShape(
                 reused_request_id(),

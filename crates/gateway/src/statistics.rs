@@ -2,10 +2,12 @@
 //!
 //! A node counts only the requests that it executed, not those that it forwarded or answered from a stored response. Queries are
 //! grouped by their SQL with the literals removed ([`text`]), and a batch is one query. If an hour has too many distinct queries, the
-//! rest count only in its totals. The counters stay in memory for 31 days, or less if they exceed their memory pool.
+//! cheapest count only in its totals. The counters stay in memory for 31 days, or less if they exceed their memory pool.
 //!
 //! This code runs for every query. So normalized SQL is cached by hash, and each database has its own lock for each hour.
 
+mod query_run;
+pub mod report;
 mod text;
 mod totals;
 
@@ -20,8 +22,9 @@ use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::render::Tally;
-use tidemark_protocol::{DatabaseId, Statement};
+use tidemark_protocol::{DatabaseId, Failure, Statement};
 
+pub use self::query_run::QueryRun;
 pub use self::text::is_cut;
 pub(crate) use self::text::without_literals;
 pub use self::totals::{HourStats, QueryStats};
@@ -33,8 +36,10 @@ const DISTRIBUTIONS_HOURS_MAX: u64 = 25;
 const DISTRIBUTIONS_MAX: usize = 4096;
 /// The maximum number of distinct queries tracked per database and hour.
 const QUERIES_PER_HOUR_MAX: usize = 250;
+/// In an hour that has that many, a run of at least this length may take the place of a cheaper query.
+const REPLACING_RUN_MIN: Duration = Duration::from_millis(1);
 /// The approximate memory of one query's counters (without its text), and of one hour's.
-const STATS_BYTES: usize = 160;
+const STATS_BYTES: usize = 200;
 const HOUR_BYTES: usize = 256;
 /// The cache of query texts is cleared at this many entries. Each takes at most two kilobytes.
 const TEXTS_CACHED_MAX: usize = 4096;
@@ -84,8 +89,20 @@ pub struct Query {
     pub stats: QueryStats,
 }
 
+/// One execution of a query.
+#[derive(Clone, Copy, Debug)]
+pub struct Run<'r> {
+    /// The text from [`Statistics::identify`].
+    pub text: &'r Arc<str>,
+    /// The named statement that was called, if any.
+    pub name: Option<&'r str>,
+    pub tally: Tally,
+    pub answer_bytes: usize,
+    pub failure: Option<&'r Failure>,
+}
+
 impl Statistics {
-    pub(crate) fn new(pool: Pool) -> Self {
+    pub fn new(pool: Pool) -> Self {
         let (known, counts) = Default::default();
         Self {
             known,
@@ -111,24 +128,18 @@ impl Statistics {
         query
     }
 
-    /// Counts a request in the hour that contains `unix_ms`.
-    pub fn count(
-        &self,
-        database: DatabaseId,
-        query: &Arc<str>,
-        tally: &Tally,
-        answer_bytes: usize,
-        unix_ms: u64,
-    ) {
+    /// Counts a run in the hour that contains `unix_ms`.
+    pub fn count(&self, database: DatabaseId, run: &Run<'_>, unix_ms: u64) {
         // A replayed answer to a retry ran no statements.
-        if tally.statements == 0 {
+        let has_run = run.tally.statements > 0;
+        if !run.failure.map_or(has_run, query_run::is_fault_of_query) {
             return;
         }
         let hour = Hour::of(unix_ms);
         let counted = {
             let counts = self.counts.read();
             let of_hour = counts.of(hour, database);
-            of_hour.map(|of| counts.add(&mut of.lock(), query, tally, answer_bytes))
+            of_hour.map(|of| counts.add(&mut of.lock(), run))
         };
         let has_grown = counted.unwrap_or_else(|| {
             let mut counts = self.counts.write();
@@ -141,7 +152,7 @@ impl Statistics {
                 })
             });
             let of_hour = &counts.hours[&(hour, database)];
-            counts.add(&mut of_hour.lock(), query, tally, answer_bytes)
+            counts.add(&mut of_hour.lock(), run)
         });
         if has_grown && self.pool.used() > self.pool.size() {
             let mut counts = self.counts.write();
@@ -192,28 +203,27 @@ impl Counts {
         self.hours.get(&(hour, database)).filter(|_| begun)
     }
 
-    /// Counts a request, and returns whether its query is new.
-    fn add(
-        &self,
-        of_hour: &mut HourOfDatabase,
-        query: &Arc<str>,
-        tally: &Tally,
-        answer_bytes: usize,
-    ) -> bool {
+    /// Counts a run, and returns whether that took more memory.
+    fn add(&self, of_hour: &mut HourOfDatabase, run: &Run<'_>) -> bool {
         let has_room = self.distributions.load(Ordering::Relaxed) < DISTRIBUTIONS_MAX;
-        if of_hour.total.add(tally, answer_bytes as u64, has_room) {
+        if of_hour
+            .total
+            .add(&run.tally, run.answer_bytes as u64, has_room)
+        {
             self.distributions.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(stats) = of_hour.queries.get_mut(query) {
-            stats.add(tally);
-        } else if of_hour.queries.len() < QUERIES_PER_HOUR_MAX {
+        let mut grown = 0;
+        if let Some(stats) = of_hour.queries.get_mut(run.text) {
+            grown = stats.add(run);
+        } else if of_hour.make_room(run.tally.duration) {
             let mut stats = QueryStats::default();
-            stats.add(tally);
-            of_hour.bytes.grow(query.len() + STATS_BYTES);
-            of_hour.queries.insert(Arc::clone(query), stats);
-            return true;
+            grown = run.text.len() + STATS_BYTES + stats.add(run);
+            of_hour.queries.insert(Arc::clone(run.text), stats);
         }
-        false
+        if grown > 0 {
+            of_hour.bytes.grow(grown);
+        }
+        grown > 0
     }
 
     fn within(
@@ -253,6 +263,26 @@ impl Counts {
             let mut dropped = dropped.into_inner();
             *self.distributions.get_mut() -= usize::from(dropped.total.drop_distribution());
         }
+    }
+}
+
+impl HourOfDatabase {
+    /// Returns whether a new query that took `duration` has a place. It may get that of the cheapest query.
+    fn make_room(&mut self, duration: Duration) -> bool {
+        let costs = self
+            .queries
+            .iter()
+            .map(|(text, it)| (it.total_ms, text, &it.names));
+        if self.queries.len() >= QUERIES_PER_HOUR_MAX
+            && duration >= REPLACING_RUN_MIN
+            && let Some((total_ms, text, names)) = costs.min_by(|a, b| a.0.total_cmp(&b.0))
+            && total_ms < milliseconds(duration)
+        {
+            let (text, name_bytes) = (Arc::clone(text), names.concat().len());
+            self.bytes.shrink(text.len() + STATS_BYTES + name_bytes);
+            self.queries.remove(&text);
+        }
+        self.queries.len() < QUERIES_PER_HOUR_MAX
     }
 }
 
@@ -305,6 +335,16 @@ mod tests {
         }
     }
 
+    fn run(text: &Arc<str>, tally: Tally) -> Run<'_> {
+        Run {
+            text,
+            name: None,
+            tally,
+            answer_bytes: 2,
+            failure: None,
+        }
+    }
+
     #[test]
     fn queries_that_differ_in_literals_are_one() {
         let statistics = Statistics::new(Pool::new(BYTES_MAX));
@@ -313,7 +353,7 @@ mod tests {
             "SELECT * FROM t WHERE a = 22",
         ] {
             let query = statistics.identify(&[statement(sql)]);
-            statistics.count(database(1), &query, &tally(3, false), 2, 5 * HOUR_MS);
+            statistics.count(database(1), &run(&query, tally(3, false)), 5 * HOUR_MS);
         }
         let found = statistics.queries(Hour(0)..=Hour(9), None);
         assert_eq!(found.len(), 1);
@@ -325,9 +365,9 @@ mod tests {
     fn hours_and_databases_are_told_apart() {
         let statistics = Statistics::new(Pool::new(BYTES_MAX));
         let query = statistics.identify(&[statement("SELECT 1")]);
-        statistics.count(database(1), &query, &tally(1, false), 2, HOUR_MS);
-        statistics.count(database(1), &query, &tally(2, true), 2, 2 * HOUR_MS);
-        statistics.count(database(2), &query, &tally(4, false), 2, 2 * HOUR_MS);
+        statistics.count(database(1), &run(&query, tally(1, false)), HOUR_MS);
+        statistics.count(database(1), &run(&query, tally(2, true)), 2 * HOUR_MS);
+        statistics.count(database(2), &run(&query, tally(4, false)), 2 * HOUR_MS);
         let reads = |hours, database| -> Vec<u64> {
             let found = statistics.hours(hours, database);
             found.iter().map(|(.., total)| total.rows_read).collect()
@@ -345,7 +385,7 @@ mod tests {
     fn a_repeated_answer_counts_nothing() {
         let statistics = Statistics::new(Pool::new(BYTES_MAX));
         let query = statistics.identify(&[statement("SELECT 1")]);
-        statistics.count(database(1), &query, &Tally::default(), 2, HOUR_MS);
+        statistics.count(database(1), &run(&query, Tally::default()), HOUR_MS);
         assert!(statistics.hours(Hour(0)..=Hour(9), None).is_empty());
     }
 
@@ -354,7 +394,7 @@ mod tests {
         let statistics = Statistics::new(Pool::new(BYTES_MAX));
         for n in 0..QUERIES_PER_HOUR_MAX + 10 {
             let query = statistics.identify(&[statement(&format!("SELECT a{n} FROM t"))]);
-            statistics.count(database(1), &query, &tally(1, false), 2, HOUR_MS);
+            statistics.count(database(1), &run(&query, tally(1, false)), HOUR_MS);
         }
         let all = Hour(0)..=Hour(u64::MAX);
         let queries = statistics.queries(all.clone(), None);
@@ -364,12 +404,35 @@ mod tests {
 
         let query = statistics.identify(&[statement("SELECT 1")]);
         let later = (1 + HOURS_MAX) * HOUR_MS;
-        statistics.count(database(1), &query, &tally(1, false), 2, later);
+        statistics.count(database(1), &run(&query, tally(1, false)), later);
         let kept: Vec<Hour> = statistics.hours(all, None).iter().map(|of| of.0).collect();
         assert_eq!(kept, [Hour(1 + HOURS_MAX)]);
         let mut counts = statistics.counts.write();
         assert_eq!(*counts.distributions.get_mut(), 1);
         let bytes = HOUR_BYTES + STATS_BYTES + "SELECT ?".len();
+        assert_eq!(statistics.pool.used(), bytes);
+    }
+
+    #[test]
+    fn a_slow_query_takes_the_place_of_a_cheap_one() {
+        let statistics = Statistics::new(Pool::new(BYTES_MAX));
+        for n in 0..QUERIES_PER_HOUR_MAX {
+            let query = statistics.identify(&[statement(&format!("SELECT a{n:03}"))]);
+            statistics.count(database(1), &run(&query, tally(1, false)), HOUR_MS);
+        }
+        let bytes = statistics.pool.used();
+        let query = statistics.identify(&[statement("SELECT slow")]);
+        let late = Failure::new(tidemark_protocol::FailureKind::Deadline, "late");
+        let mut slow = run(&query, Tally::default());
+        (slow.tally.duration, slow.failure) = (Duration::from_secs(1), Some(&late));
+        statistics.count(database(1), &slow, HOUR_MS);
+        let queries = statistics.queries(Hour(0)..=Hour(9), None);
+        assert_eq!(queries.len(), QUERIES_PER_HOUR_MAX);
+        assert!(
+            queries
+                .iter()
+                .any(|it| it.text == query && it.stats.timeouts == 1)
+        );
         assert_eq!(statistics.pool.used(), bytes);
     }
 
@@ -380,7 +443,7 @@ mod tests {
         for n in 0..BYTES_MAX as u64 / 2000 {
             let query: Arc<str> = format!("{long}{n}").into();
             let hour = n / (QUERIES_PER_HOUR_MAX as u64 - 1);
-            statistics.count(database(1), &query, &tally(1, false), 2, hour * HOUR_MS);
+            statistics.count(database(1), &run(&query, tally(1, false)), hour * HOUR_MS);
         }
         let mut counts = statistics.counts.write();
         let bytes = statistics.pool.used();

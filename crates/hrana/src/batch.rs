@@ -156,6 +156,7 @@ async fn transact(
         stream.state.undone = true;
         return Ok(());
     }
+    stream.foreign_keys.run("BEGIN");
     let (steps, statements): (Vec<usize>, Vec<Statement>) = program.runs.into_iter().unzip();
     let ran = match statements.is_empty() {
         true => Ok(Vec::new()),

@@ -96,7 +96,10 @@ pub(crate) async fn dump(gateway: Shared, path: PathParts, request: Request) -> 
                 .within_deadline(reader.wait_for_beginning(is_held))
                 .await
             {
-                Ok(()) => break (reader, seen, may_be_stale),
+                Ok(()) => {
+                    caller.check_after_read(database).await?;
+                    break (reader, seen, may_be_stale);
+                }
                 // The database has left this node since `catch_up`, so route the request again.
                 Err(_) if gateway.names.resolve(&name).is_none() => {}
                 Err(failure) => return Err(failure),

@@ -66,10 +66,17 @@ impl Stream<'_> {
         let unused = self.state.unused.clone();
         let unused = unused.and_then(|unused| add_savepoint(unused, &statements));
         let action = self.run_action(statements, shape);
-        let (failure, is_open) = match self.step_or_begin_again(action).await? {
+        let gateway = self.gateway;
+        let run = gateway.begin_query(self.database, Some(query), None);
+        let result = self.step_or_begin_again(action).await;
+        match &result {
+            Ok(Ok(StepResult::Answer(answer))) => run.answered(answer),
+            Ok(Ok(StepResult::Refused { failure, .. }) | Err(failure)) => run.failed(failure),
+            Ok(Ok(_)) | Err(_) => run.forget(),
+        }
+        let (failure, is_open) = match result? {
             Ok(StepResult::Answer(answer)) => {
                 self.state.unused = unused;
-                self.gateway.count_query(self.database, &query, &answer);
                 self.note_read(&answer);
                 return Ok(Ok(split_results(&answer.results, count)));
             }

@@ -246,7 +246,10 @@ impl<'r> Stream<'r> {
                 let text = "SQLite error: attempt to write a readonly database";
                 Err(refusal("SQLITE_READONLY", text))
             }
-            Kind::Begin(mode) => self.begin(mode).await?,
+            Kind::Begin(mode) => {
+                self.foreign_keys.run(&statement.sql);
+                self.begin(mode).await?
+            }
             Kind::Commit if is_open => self.commit().await?,
             Kind::Commit => Err(no_transaction("commit")),
             Kind::Rollback if is_open => self.roll_back().await?,
@@ -315,11 +318,9 @@ impl<'r> Stream<'r> {
         let mut has_work = false;
         let (mut keyless, mut foreign_keys) = (self.state.keyless, self.foreign_keys);
         for one in statements(&sql) {
+            foreign_keys.run(&sql[one.start..one.end]);
             match one.kind {
-                Kind::Plain => {
-                    has_work = true;
-                    foreign_keys.run(&sql[one.start..one.end]);
-                }
+                Kind::Plain => has_work = true,
                 Kind::Begin(_) if open => return Ok(Err(nested_begin())),
                 Kind::Begin(Mode::Read) => return self.run_separately(&sql).await,
                 Kind::Begin(_) => open = true,
@@ -422,7 +423,7 @@ impl<'r> Stream<'r> {
             let failure = Failure::from(AnswerLimit::Bytes { max });
             return Ok(Err(self.record_failure(&failure)));
         }
-        for statement in &statements {
+        for statement in statements.iter().filter(|_| rules != Rules::Script) {
             self.foreign_keys.run(&statement.sql);
         }
         if self.state.open.is_some() {
@@ -439,9 +440,11 @@ impl<'r> Stream<'r> {
         };
         (execute.shape, execute.rules) = (shape.into(), rules);
         execute.connection = Some(self.connection());
-        match await_outcome(execute.call.limit, caller.execute(execute)).await {
+        let run = gateway.begin_query(self.database, Some(query), None);
+        let executed = await_outcome(execute.call.limit, caller.execute(execute)).await;
+        run.end(&executed);
+        match executed {
             Ok(Executed::Answer(answer)) => {
-                gateway.count_query(self.database, &query, &answer);
                 self.note(&answer);
                 let is_script = rules == Rules::Script;
                 if answer.repeated && !is_script && !has_shape(&answer.results, shape) {

@@ -7,8 +7,11 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use tidemark_engine::OpenDatabase;
 use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::node::Revocations;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
 use tokio::sync::watch;
+
+use crate::stream::Restricted;
 
 /// A node that replicas can follow. It pushes its committed transactions into a [`Feed`](crate::Feed).
 #[async_trait]
@@ -34,6 +37,10 @@ pub trait Source: Debug + Send + Sync {
 
     /// Returns the voters of the cell, each with its base URL.
     fn voters(&self) -> Vec<(NodeId, String)>;
+
+    /// Returns the revoked tokens of the cell, and the restrictions of a database if it has any. Both include every change that was
+    /// acknowledged before a transaction in the feed began.
+    fn restrictions(&self, database: LocalId) -> (Revocations, Option<Restricted>);
 
     /// Decides whether a replica in `region` can follow the database from `position`. If that changes later, the node must call
     /// [`Feed::withhold`](crate::Feed::withhold) before `confirm` next succeeds.

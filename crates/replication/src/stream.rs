@@ -16,6 +16,8 @@
 //! 6. The source names the voters ([`SourceMessage::Voters`]), so that the replica finds the cell even after all voters of its
 //!    configuration were replaced.
 //! 7. The source compresses large messages if the replica wants that ([`SourceMessage::Packed`]).
+//! 8. The replica's catalogue may lag behind its other copies. So before the source sends a state, it sends the revocations and
+//!    restrictions that it knows ([`SourceMessage::Revoked`], [`SourceMessage::Restricted`]).
 //!
 //! ```text
 //! confirmed <= applied <= sent <= acknowledged        (per database and replica)
@@ -31,7 +33,8 @@ mod pages;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tidemark_protocol::node::ReplicaStatus;
+use tidemark_protocol::attributes::Restrictions;
+use tidemark_protocol::node::{ReplicaStatus, Revocations};
 use tidemark_protocol::transaction::{
     POSITION_BYTES, TRANSACTION_BYTES_MAX, Transaction, get_position, put_position,
 };
@@ -173,6 +176,13 @@ pub enum SourceMessage {
         /// Each voter's id, and the base URL at which the other voters reach it.
         voters: Vec<(NodeId, String)>,
     },
+    /// The source lists all revoked tokens of its cell.
+    Revoked { tokens: Revocations },
+    /// The source names the restrictions of a database that has any.
+    Restricted {
+        database: LocalId,
+        restricted: Restricted,
+    },
     /// Another message, compressed. All `Packed` messages of a connection form one endless zstd frame, flushed after each.
     Packed {
         /// The size of the message before compression.
@@ -180,6 +190,13 @@ pub enum SourceMessage {
         /// The next bytes of the frame.
         packed: Bytes,
     },
+}
+
+/// A database's restrictions. They count at a replica until what it knows of the catalogue has reached `catalogue`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Restricted {
+    pub catalogue: Position,
+    pub restrictions: Restrictions,
 }
 
 impl ReplicaMessage {
@@ -339,6 +356,8 @@ impl SourceMessage {
     const VOTERS: u8 = 74;
     const PACKED: u8 = 75;
     const NOT_YET: u8 = 76;
+    const REVOKED: u8 = 77;
+    const RESTRICTED: u8 = 78;
 
     pub fn encode(&self) -> Bytes {
         let mut to = start();
@@ -411,6 +430,19 @@ impl SourceMessage {
                     put_url(&mut to, url);
                 }
                 Self::VOTERS
+            }
+            Self::Revoked { tokens } => {
+                put_json(&mut to, &**tokens);
+                Self::REVOKED
+            }
+            Self::Restricted {
+                database,
+                restricted,
+            } => {
+                to.put_slice(&database.to_bytes());
+                put_position(&mut to, &restricted.catalogue);
+                put_json(&mut to, &restricted.restrictions);
+                Self::RESTRICTED
             }
             Self::Packed {
                 message_bytes,
@@ -490,6 +522,21 @@ impl SourceMessage {
             Self::VOTERS => Self::Voters {
                 voters: get_voters(&mut from)?,
             },
+            Self::REVOKED => Self::Revoked {
+                tokens: Revocations::new(get_json(&mut from)?),
+            },
+            Self::RESTRICTED => {
+                let database = get_database(&mut from)?;
+                require_bytes(&from, POSITION_BYTES)?;
+                let restricted = Restricted {
+                    catalogue: get_position(&mut from),
+                    restrictions: get_json(&mut from)?,
+                };
+                Self::Restricted {
+                    database,
+                    restricted,
+                }
+            }
             Self::PACKED => {
                 require_bytes(&from, 4)?;
                 let message_bytes = from.get_u32_le();
@@ -653,6 +700,17 @@ fn get_voters(from: &mut Bytes) -> Result<Vec<(NodeId, String)>, StreamError> {
         voters.push((NodeId(from.get_u64_le()), get_url(from)?));
     }
     Ok(voters)
+}
+
+fn put_json(to: &mut BytesMut, value: &impl serde::Serialize) {
+    to.put_slice(&serde_json::to_vec(value).expect("plain data"));
+}
+
+/// The JSON fills the rest of the message.
+fn get_json<T: serde::de::DeserializeOwned>(from: &mut Bytes) -> Result<T, StreamError> {
+    serde_json::from_slice(&from.split_off(0)).map_err(|error| StreamError::Json {
+        reason: error.to_string(),
+    })
 }
 
 fn put_url(to: &mut BytesMut, url: &str) {

@@ -35,7 +35,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_directory::{Directory, PROBE_INTERVAL};
-use tidemark_host::Environment;
+use tidemark_host::{Deadline, Environment};
 use tidemark_net::{Answer, HttpClient, HttpError, HttpOptions, REGION_CONNECT_TIMEOUT};
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::crc::CrcError;
@@ -390,6 +390,29 @@ impl Forwarder {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Sends a request that only reads, and has no body, to the node at `url`, whatever its role. The caller must apply `deadline`.
+    pub async fn ask_node(
+        &self,
+        route: DatabaseRoute<'_>,
+        url: &str,
+        head: &Parts,
+        deadline: Deadline,
+    ) -> Result<Response, Failure> {
+        let span = trace::forward(url, None);
+        let mut headers =
+            self.outgoing_headers(route, &span, &head.headers, None, deadline.remaining());
+        crc::add_to_request(head, &mut headers, Some(&Bytes::new()));
+        let request = build_request(url, head, headers, Body::empty())?;
+        let sent = self.client.send(request).instrument(span).await;
+        let answer = sent.map_err(|error| {
+            unavailable(format!(
+                "{url} cannot be reached: {}",
+                tidemark_protocol::with_causes(&error)
+            ))
+        })?;
+        decode_answer(answer).map_err(|_| unavailable(format!("the answer of {url} was damaged")))
     }
 
     /// Requests a path that needs no token, and returns the status. Returns `None` if `upstream` is not a base URL.

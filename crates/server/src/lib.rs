@@ -22,6 +22,7 @@ mod server;
 mod signal;
 mod telemetry;
 mod tls;
+mod watched_runs;
 
 pub use data_directory::encryption::{encrypt_new_directory, unlock_folder};
 pub use data_directory::{DataDirectory, DataDirectoryError, Identity, StoppedDirectory};

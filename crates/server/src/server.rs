@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+use tidemark_gateway::statistics::Statistics;
 use tidemark_gateway::{AuditTrail, Dispatch, GatewayConfig, ServeConfig, Spool};
 use tidemark_history::backup::BackupStore;
 use tidemark_host::{DiskPath, Environment, LastRun, SteadyClock};
@@ -26,6 +27,7 @@ use crate::config::{Config, Copies, JurisdictionStore, NodeCertificates, StreamC
 use crate::data_directory::Identity;
 use crate::metrics::{ClockCollector, ProcessCollector, ResourceCollector};
 use crate::secrets::Secrets;
+use crate::watched_runs::count_runs;
 
 /// The folder of the audit trail, in the data directory.
 const AUDIT: &str = "audit";
@@ -340,16 +342,19 @@ impl Setup<'_> {
             clock,
             &mut registry,
         );
+        let statistics = Arc::new(Statistics::new(environment.budget.statistics_bytes.clone()));
         let queries = Queries::new(
             node.clone(),
             threads(),
             &environment.budget,
             queries,
             &mut registry,
+            count_runs(Arc::clone(&statistics), Arc::clone(&environment.clock)),
         );
         let mut gateway = GatewayConfig {
             changes: Some(Arc::new(changes)),
             queries: Some(Arc::new(queries)),
+            statistics: Some(statistics),
             keyring: self.secrets.clients.clone(),
             signing_key: self.secrets.signing_key.clone(),
             apps: config

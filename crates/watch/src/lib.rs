@@ -11,5 +11,5 @@ mod testing;
 pub use changes::{Changes, ChangesConfig};
 pub use comparison::{CompareError, ComparedState, differences};
 pub use copies::{Copies, CopyInfo, OpenCopy};
-pub use queries::{Queries, QueriesConfig};
+pub use queries::{EndedRun, Queries, QueriesConfig, RunObserver};
 pub use tidemark_rows::Detail;

@@ -14,6 +14,7 @@
 mod database;
 mod invalidation;
 mod metrics;
+mod observer;
 mod patch;
 mod query;
 mod read;
@@ -39,6 +40,7 @@ use tidemark_protocol::{DatabaseId, Failure, LocalId, Why};
 
 use self::database::WatchedDatabase;
 use self::metrics::Metrics;
+pub use self::observer::{EndedRun, RunObserver};
 use self::socket::Socket;
 use crate::Copies;
 use crate::heartbeats::Heartbeats;
@@ -110,6 +112,7 @@ struct Shared {
     /// The databases that have watched queries.
     databases: RwLock<BTreeMap<LocalId, Arc<WatchedDatabase>>>,
     heartbeats: Heartbeats,
+    observer: RunObserver,
 }
 
 impl Queries {
@@ -119,6 +122,7 @@ impl Queries {
         budget: &Budget,
         config: QueriesConfig,
         registry: &mut Registry,
+        observer: RunObserver,
     ) -> Self {
         Self(Arc::new(Shared {
             copies,
@@ -128,6 +132,7 @@ impl Queries {
             turns: budget.query_rounds.clone(),
             databases: RwLock::default(),
             heartbeats: Heartbeats::every(config.heartbeat),
+            observer,
         }))
     }
 }

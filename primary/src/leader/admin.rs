@@ -5,7 +5,7 @@ use tidemark_catalogue::databases::{self, require_owned};
 use tidemark_catalogue::outbox::note_deleted_by;
 use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
 use tidemark_protocol::attributes::Oversize;
-use tidemark_protocol::connection_state::TokenTag;
+use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
@@ -174,16 +174,19 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         token: TokenTag,
-        are_on: bool,
+        pragma: ForeignKeysPragma,
     ) -> Result<(), Failure> {
         let catalogue = self.catalogue.require()?;
         let database = catalogue.local(uuid);
         let entry = catalogue.owned(database);
         let attributes = &entry.ok_or_else(|| Failure::no_database(uuid))?.attributes;
         let is_listed = attributes.has_foreign_keys_off(token);
+        let are_on = pragma == ForeignKeysPragma::On;
         if !are_on {
-            let sender = (self.term, database, token);
-            self.context.earlier_pragmas.turn_off(sender, is_listed);
+            // The writer follows the copies of a token only once the catalogue lists it.
+            let knows_all_copies = pragma == ForeignKeysPragma::Off;
+            let (pragmas, sender) = (&self.context.earlier_pragmas, (self.term, database, token));
+            pragmas.turn_off(sender, is_listed, knows_all_copies);
         }
         let (tag, now_ms, off) = (
             token.to_string(),

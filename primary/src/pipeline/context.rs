@@ -1,6 +1,7 @@
 //! The state that all writers of a node share.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
@@ -33,6 +34,8 @@ pub(crate) struct PipelineContext {
     pub(crate) catalogue: RwLock<Option<Arc<Catalogue>>>,
     /// Notified when the catalogue has changed.
     pub(crate) catalogue_changed: Notify,
+    /// Whether a peer's databases are being installed. The catalogue comes last, so it is older than the others meanwhile.
+    pub(crate) is_installing: AtomicBool,
     /// The reason why the process must exit and recover from its files, once there is one.
     pub(crate) fatal: watch::Sender<Option<String>>,
     /// The databases whose WALs must be synced before the next manifest is saved.
@@ -66,6 +69,7 @@ impl PipelineContext {
             consensus: OnceLock::new(),
             catalogue: RwLock::default(),
             catalogue_changed: Notify::new(),
+            is_installing: AtomicBool::new(false),
             fatal: watch::Sender::new(None),
             unsynced: Mutex::default(),
             feed: Arc::new(Feed::new(environment.budget.feed_bytes.clone())),

@@ -1,4 +1,4 @@
-//! The `PRAGMA foreign_keys=OFF` statements that tokens have sent by themselves, for a rebuild on other connections.
+//! The `PRAGMA foreign_keys=OFF` statements that tokens have not ended, for a rebuild on other connections.
 //!
 //! Which tokens have sent one is in the catalogue, and so on disk on a majority before the PRAGMA is answered. When they did, and
 //! what they have copied since ([`EarlierPragma`]), is only in this leader's memory. If the catalogue lists a token of which this
@@ -29,10 +29,10 @@ impl EarlierPragmas {
     }
 
     /// Notes an `OFF`. If the catalogue lists the token already, the copies since its earlier `OFF` still count.
-    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool) {
+    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool, knows_all_copies: bool) {
         let pragma = match is_listed {
             true => self.get(sender),
-            false => EarlierPragma::new(true),
+            false => EarlierPragma::new(knows_all_copies),
         };
         pragma.renew();
         let mut all = self.0.lock();

@@ -14,7 +14,7 @@ use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::CommitScope;
-use tidemark_protocol::connection_state::TokenTag;
+use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases,
@@ -24,7 +24,7 @@ use tidemark_protocol::{
     Call, CellId, ClusterId, DatabaseId, Execute, Executed, Failure, FailureKind, Freshness,
     Health, Lists, LocalId, Names, NodeId, ReadContract, Reads, RequestId, Sql, Why,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Primary;
 use crate::catalogue::describe;
@@ -35,6 +35,8 @@ use crate::leader_tracker::OUTAGE_RETRY_DELAY;
 /// The pause before retrying a leadership confirmation that timed out, as may happen on a busy machine.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(50);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the answer to a signed token waits until a follower has read the catalogue that its log has.
+const CATALOGUE_READ_WAIT: Duration = Duration::from_secs(2);
 
 #[async_trait]
 impl Sql for Primary {
@@ -111,14 +113,14 @@ impl Sql for Primary {
         call: Call,
         database: DatabaseId,
         token: TokenTag,
-        are_on: bool,
+        pragma: ForeignKeysPragma,
     ) -> Result<Option<Why>, Failure> {
         self.resources.check_rejoined()?;
         let (deadline, forward) = (Deadline::of(&call), || self.tracker.forward().map(Some));
         let Some(leader) = self.await_leader(Some(deadline)).await else {
             return forward();
         };
-        let noted = within(deadline, leader.note_foreign_keys(database, token, are_on)).await?;
+        let noted = within(deadline, leader.note_foreign_keys(database, token, pragma)).await?;
         match leader.release(Pending::unconfirmed(noted), &call).await {
             Ok(_) => Ok(None),
             Err(LeaderError::NotLeading) => forward(),
@@ -267,6 +269,26 @@ impl Names for Primary {
         entry
             .map(|it| it.attributes.restrictions)
             .unwrap_or_default()
+    }
+
+    async fn wait_for_restrictions(&self) -> Result<(), Failure> {
+        // A leader reads its catalogue before it acknowledges a change.
+        if self.tracker.serves() {
+            return Ok(());
+        }
+        if !self.context.is_installing.load(Ordering::SeqCst) {
+            let Some(logged) = self.databases.newest_committed(LocalId::CATALOGUE) else {
+                return Ok(());
+            };
+            let mut read_at = self.catalogue.position.subscribe();
+            let read = read_at.wait_for(|at| at.is_some_and(|at| at.reached(&logged)));
+            if timeout(CATALOGUE_READ_WAIT, read).await.is_ok() {
+                return Ok(());
+            }
+        }
+        Err(Failure::unavailable(
+            "this voter is catching up, and cannot tell yet whether the token is still valid: try another node",
+        ))
     }
 
     fn reads(&self, database: DatabaseId) -> Reads {

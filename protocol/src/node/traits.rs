@@ -14,7 +14,7 @@ use super::{
 };
 use crate::attributes::Restrictions;
 use crate::cluster::CommitScope;
-use crate::connection_state::TokenTag;
+use crate::connection_state::{ForeignKeysPragma, TokenTag};
 use crate::contract::Why;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
@@ -45,15 +45,15 @@ pub trait Sql: Send + Sync {
         let _ = (database, transaction);
     }
 
-    /// Notes that a token has set `PRAGMA foreign_keys` without using it. Only the leader can, and another node returns why not.
+    /// Notes that a token has set `PRAGMA foreign_keys` for its other connections. Only the leader can, and another node returns why not.
     async fn note_foreign_keys(
         &self,
         call: Call,
         database: DatabaseId,
         token: TokenTag,
-        are_on: bool,
+        pragma: ForeignKeysPragma,
     ) -> Result<Option<Why>, Failure> {
-        let _ = (call, database, token, are_on);
+        let _ = (call, database, token, pragma);
         Ok(Some(Why::NotLeading))
     }
 }
@@ -144,6 +144,11 @@ pub trait Names: Send + Sync {
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
         let _ = database;
         Restrictions::default()
+    }
+
+    /// Waits until [`Names::restrictions`] and [`Names::is_revoked`] are no older than any state that this node's copies have now.
+    async fn wait_for_restrictions(&self) -> Result<(), Failure> {
+        Ok(())
     }
 
     /// Looks up a database's setting `reads`, in memory. A node that no longer knows the database returns `fresh`.

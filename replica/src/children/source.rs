@@ -10,8 +10,9 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidemark_engine::{Database, OpenDatabase};
 use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::node::Revocations;
 use tidemark_protocol::{LocalId, NodeId, Position, Region, Term};
-use tidemark_replication::stream::Lineage;
+use tidemark_replication::stream::{Lineage, Restricted};
 use tidemark_replication::{Feed, Source, Withheld};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -150,6 +151,12 @@ impl Source for ParentSource {
 
     fn voters(&self) -> Vec<(NodeId, String)> {
         self.stream.sources.voters()
+    }
+
+    fn restrictions(&self, database: LocalId) -> (Revocations, Option<Restricted>) {
+        let copy = self.state.copy(database);
+        let restricted = copy.and_then(|it| it.restricted.lock().as_deref().copied());
+        (self.stream.revoked.lock().clone(), restricted)
     }
 
     fn follow(

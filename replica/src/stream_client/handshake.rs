@@ -55,6 +55,20 @@ pub(super) struct OpenStream {
     pub(super) written: ByteCounter,
 }
 
+/// Returns the request for a WebSocket with these features.
+pub(super) fn upgrade_request(
+    state: &ReplicaState,
+    source: &Source,
+    features: &[Feature],
+) -> Result<tungstenite::http::Request<()>, ConnectionError> {
+    let mut request = source.upstream.stream_url.as_str().into_client_request()?;
+    let words = HeaderValue::try_from(Feature::list(features)).expect("words are ASCII");
+    request.headers_mut().insert(headers::STREAM, words);
+    let secret = state.config.cluster_secret.auth_header();
+    request.headers_mut().extend(secret);
+    Ok(request)
+}
+
 /// Connects to `source` and checks it, without changing this replica's state.
 pub(super) async fn open_stream(
     state: &Arc<ReplicaState>,
@@ -66,23 +80,20 @@ pub(super) async fn open_stream(
     let io = within(CONNECT_TIMEOUT, "connecting", connecting).await?;
     let (io, read, written) = counted(io.map_err(ConnectionError::Connect)?);
 
-    let mut request = source.upstream.stream_url.as_str().into_client_request()?;
-    let secret = state.config.cluster_secret.auth_header();
-    request.headers_mut().extend(secret);
+    let mut words = vec![
+        Feature::VoterLists,
+        Feature::ResumableImages,
+        Feature::Cells,
+        Feature::Restrictions,
+    ];
+    words.extend(state.config.compress.then_some(Feature::Compression));
+    words.extend((!state.config.parents.is_empty()).then_some(Feature::Parents));
+    let mut request = upgrade_request(state, &source, &words)?;
     if let Some(url) = &state.config.advertise {
         let url = HeaderValue::from_str(url).map_err(tungstenite::http::Error::from);
         let url = url.map_err(tungstenite::Error::from)?;
         request.headers_mut().insert(ADVERTISED, url);
     }
-    let mut words = vec![
-        Feature::VoterLists,
-        Feature::ResumableImages,
-        Feature::Cells,
-    ];
-    words.extend(state.config.compress.then_some(Feature::Compression));
-    words.extend((!state.config.parents.is_empty()).then_some(Feature::Parents));
-    let words = HeaderValue::try_from(Feature::list(&words)).expect("words are ASCII");
-    request.headers_mut().insert(headers::STREAM, words);
     if let Some(cell) = known_cell(state, stream) {
         request.headers_mut().insert(headers::CELL, cell.0.into());
     }

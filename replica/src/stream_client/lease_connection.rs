@@ -13,11 +13,10 @@ use tidemark_replication::stream::lease::{
 };
 use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::client::IntoClientRequest;
-use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::error::{ConnectionError, within};
+use super::handshake::upgrade_request;
 use super::{Socket, StreamClient, receive_bytes};
 use crate::config::CONNECT_TIMEOUT;
 use crate::sources::Source;
@@ -108,13 +107,7 @@ impl StreamClient {
         let (config, upstream) = (&self.state.config, &source.upstream);
         let io = self.environment.connector.connect(&upstream.address).await;
         let io = io.map_err(ConnectionError::Connect)?;
-        let mut request = upstream.stream_url.as_str().into_client_request()?;
-        let words = HeaderValue::try_from(Feature::list(&[Feature::Cells, Feature::ReadLeases]))
-            .expect("words are ASCII");
-        request.headers_mut().insert(headers::STREAM, words);
-        request
-            .headers_mut()
-            .extend(config.cluster_secret.auth_header());
+        let request = upgrade_request(&self.state, source, &[Feature::Cells, Feature::ReadLeases])?;
         let limits = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
         let (mut socket, answer) =
             tokio_tungstenite::client_async_with_config(request, io, Some(limits)).await?;

@@ -127,7 +127,10 @@ async fn fetch(
                 send(socket, ReplicaMessage::Echo { stamp }).await?;
             }
             SourceMessage::Voters { voters } => decoder.voters = Some(voters),
-            SourceMessage::Transaction { .. } | SourceMessage::Current { .. } => {}
+            SourceMessage::Transaction { .. }
+            | SourceMessage::Current { .. }
+            | SourceMessage::Revoked { .. }
+            | SourceMessage::Restricted { .. } => {}
             SourceMessage::Welcome { .. } | SourceMessage::Packed { .. } => {
                 return Err(protocol_error("a message came out of turn"));
             }

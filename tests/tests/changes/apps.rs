@@ -4,6 +4,7 @@
 
 mod calls;
 mod language;
+mod slow_queries;
 mod sockets;
 mod twins;
 mod visitors;

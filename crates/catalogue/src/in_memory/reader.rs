@@ -134,7 +134,7 @@ impl Catalogue {
             clock_steps: Vec::new(),
             are_members_upgraded: false,
             cells: None,
-            revoked: BTreeMap::new(),
+            revoked: Default::default(),
             embedded: BTreeMap::new(),
             former: BTreeMap::new(),
             origins: origin.into_iter().collect(),
@@ -209,7 +209,7 @@ fn parse_meta(
         cells: find(OWN_CELL)
             .map(|own| parse_cells(own, settings))
             .transpose()?,
-        revoked,
+        revoked: std::sync::Arc::new(revoked),
         embedded,
         former: settings
             .iter()

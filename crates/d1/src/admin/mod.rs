@@ -9,5 +9,6 @@ pub(crate) mod map;
 pub(crate) mod matching;
 pub(crate) mod replicas;
 pub(crate) mod revocation;
+pub(crate) mod slow_queries;
 pub(crate) mod status;
 pub(crate) mod usage;

@@ -61,9 +61,9 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
     let options = RequestOptions::read(&head.headers)?;
     let (mut reads, mut lags) = (None, false);
     if let Ok(Query(query)) = Query::<StatusQuery>::try_from_uri(&head.uri) {
-        let applied = applied_reads(gateway, caller, &query).await?;
-        // The earlier values may include `session`, and commands of 0.4.0 look only at this field.
-        (reads, lags) = (applied.or(Some(Some(Reads::Session))), applied.is_none());
+        let applied;
+        (applied, lags) = applied_reads(gateway, caller, &query).await?;
+        reads = Some(applied);
     }
     let status = async {
         Ok(match reads {
@@ -82,13 +82,13 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
     Ok(envelope::success(&status, None))
 }
 
-/// Returns the setting `reads` that this node applies to a database from now on, or `None` if it lags. The inner `None` means that
-/// it forwards all reads of the database.
+/// Returns the setting `reads` that this node applies to a database from now on, and whether the node lags. `None` means that it
+/// forwards all reads of the database.
 async fn applied_reads(
     gateway: &D1Gateway,
     caller: &Caller<'_>,
     query: &StatusQuery,
-) -> Result<Option<Option<Reads>>, Failure> {
+) -> Result<(Option<Reads>, bool), Failure> {
     let (names, name) = (&gateway.names, query.name.as_deref());
     let by_uuid = || names.resolve(&query.reads_of.to_string());
     let known = || name.and_then(|name| names.resolve(name)).or_else(by_uuid);
@@ -98,7 +98,11 @@ async fn applied_reads(
     let caught_up = timeout(CATCH_UP_TIMEOUT, catching_up).await;
     let lags = !matches!(caught_up, Ok(Ok(())))
         || (by_uuid().is_none() && is_own && names.has_catalogue());
-    Ok((!lags).then(|| known().map(|it| names.reads(it))))
+    Ok(match lags {
+        // The earlier values may include `session`, and commands of 0.4.0 look only at the setting.
+        true => (Some(Reads::Session), true),
+        false => (known().map(|it| names.reads(it)), false),
+    })
 }
 
 /// Returns the leader's map of the cluster, or this node's if the leader does not answer.

@@ -406,6 +406,7 @@ async fn write(
         return Err(Failure::new(FailureKind::Deadline, UNPOLLED));
     }
     let bookmark = exported?.bookmark;
+    caller.check_after_read(database).await?;
     let writer = writer.expect("it is there unless there was an error");
     Ok((writer.finish(), bookmark))
 }

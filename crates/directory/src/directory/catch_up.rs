@@ -8,7 +8,8 @@ use tokio::sync::watch;
 
 use super::Directory;
 
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// This is shorter than the deadline of the caller, so that time is left for the wait.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Directory {
     /// Asks for the position of the catalogue that lists a database. If that is the catalogue of this node's cell, waits until

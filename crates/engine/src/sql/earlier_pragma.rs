@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | was copied since the PRAGMA | foreign keys are off for the drop | in doubt |
 //! | was copied, and dropped once since. That drop may have been rolled back. | in doubt | in doubt |
+//! | was read by a trigger or an `UPDATE`, which may have copied it | in doubt | in doubt |
 //! | is not known to have been copied, but an earlier leader may have seen that | in doubt | in doubt |
 //! | was not copied | as usual | as usual |
 //!
@@ -38,7 +39,7 @@ pub struct EarlierPragma(Arc<Mutex<State>>);
 struct State {
     counts_until: Option<Instant>,
     knows_all_copies: bool,
-    /// The hashes of the names that copying statements have read from, and whether such a table was dropped since.
+    /// The hashes of the names that copying statements have read from, and whether the drop of such a table is in doubt.
     copied: BTreeMap<u64, bool>,
 }
 
@@ -82,24 +83,24 @@ impl EarlierPragma {
     pub(super) fn note(&self, sql: &str, read_indirectly: &[String]) {
         let (step, mut state) = (Step::of(sql), self.0.lock());
         let known = |table: &str| state.copied.get(&hash(table)).copied();
-        let (names, was_dropped) = match step {
-            Step::Copy(copy) if head(sql).verb != Verb::Update => {
+        let (names, is_in_doubt) = match step {
+            Step::Copy(copy) if head(sql).action() != Verb::Update => {
                 ([&copy.names, read_indirectly].concat(), false)
             }
+            Step::Copy(copy) => return state.doubt(copy.names.iter().chain(read_indirectly)),
             Step::Drop(table) if known(&table).is_some() => (vec![table], true),
             Step::Rename { from, to } if known(&from) == Some(false) => (vec![to], false),
+            Step::Rename { from, to } if known(&from).is_some() => return state.doubt([&to]),
+            Step::Empty(_) | Step::Other => return state.doubt(read_indirectly),
             Step::Drop(_)
-            | Step::Empty(_)
-            | Step::Copy(_)
             | Step::Rename { .. }
             | Step::RenameColumn { .. }
             | Step::DropColumn(_)
-            | Step::Savepoint(_)
-            | Step::Other => return,
+            | Step::Savepoint(_) => return,
         };
         for name in names {
-            match state.copied.len() < NAMES_MAX || was_dropped {
-                true => drop(state.copied.insert(hash(&name), was_dropped)),
+            match state.copied.len() < NAMES_MAX || is_in_doubt {
+                true => drop(state.copied.insert(hash(&name), is_in_doubt)),
                 false => state.knows_all_copies = false,
             }
         }
@@ -110,6 +111,16 @@ impl EarlierPragma {
 }
 
 impl State {
+    /// Notes that these tables may have been copied, unless more is known of them.
+    fn doubt<'n>(&mut self, names: impl IntoIterator<Item = &'n String>) {
+        for name in names {
+            match self.copied.len() < NAMES_MAX {
+                true => drop(self.copied.entry(hash(name)).or_insert(true)),
+                false => self.knows_all_copies = false,
+            }
+        }
+    }
+
     fn is_recent(&self) -> bool {
         self.counts_until.is_some_and(|end| Instant::now() < end)
     }

@@ -304,6 +304,11 @@ impl Grants {
         self.where_granted(|it| *it == Databases::All)
     }
 
+    /// Returns the permissions that hold on at least one database.
+    pub(crate) fn anywhere(&self) -> Rights {
+        self.where_granted(|_| true)
+    }
+
     /// Returns the names and UUIDs of the databases, or `None` if a grant has a pattern.
     pub(crate) fn names(&self) -> Option<Vec<&str>> {
         let names = self.rights.iter().map(|(databases, _)| match databases {

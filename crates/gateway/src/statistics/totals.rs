@@ -3,8 +3,14 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
+use tidemark_protocol::FailureKind;
 use tidemark_protocol::render::Tally;
 
+use super::{Run, milliseconds};
+
+/// The most names that are kept for one query. Several named statements can have the same SQL.
+const NAMES_MAX: usize = 4;
 /// Longer durations count as this many microseconds.
 const DURATION_MAX_US: u64 = 600_000_000;
 /// One significant digit keeps a duration within ten percent.
@@ -77,33 +83,60 @@ impl HourStats {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct QueryStats {
-    /// How often the query ran.
+    /// How often the query ran, including `timeouts` and `errors`.
+    #[serde(rename = "runs")]
     pub count: u64,
+    pub timeouts: u64,
+    pub errors: u64,
+    /// The named statements that have this SQL.
+    pub names: Vec<String>,
     pub rows_read: u64,
     pub rows_written: u64,
     pub rows_returned: u64,
-    /// Time in SQLite.
-    pub duration: Duration,
+    /// Time in SQLite. A run that failed counts with its waits.
+    pub total_ms: f64,
 }
 
 impl QueryStats {
-    pub(super) fn add(&mut self, tally: &Tally) {
+    /// Counts a run. Returns the bytes of its name, if that is new.
+    pub(super) fn add(&mut self, run: &Run<'_>) -> usize {
+        let is_late = run.failure.map(|it| it.kind == FailureKind::Deadline);
         self.merge(&Self {
             count: 1,
-            rows_read: tally.rows_read,
-            rows_written: tally.rows_written,
-            rows_returned: tally.rows_returned,
-            duration: tally.duration,
+            timeouts: u64::from(is_late == Some(true)),
+            errors: u64::from(is_late == Some(false)),
+            names: Vec::new(),
+            rows_read: run.tally.rows_read,
+            rows_written: run.tally.rows_written,
+            rows_returned: run.tally.rows_returned,
+            total_ms: milliseconds(run.tally.duration),
         });
+        let added = run.name.filter(|name| self.add_name(name));
+        added.map_or(0, str::len)
     }
 
-    pub(super) fn merge(&mut self, other: &Self) {
+    fn add_name(&mut self, name: &str) -> bool {
+        let is_new = self.names.len() < NAMES_MAX && self.names.iter().all(|it| it != name);
+        self.names.extend(is_new.then(|| name.to_owned()));
+        is_new
+    }
+
+    pub fn mean_ms(&self) -> f64 {
+        self.total_ms / self.count.max(1) as f64
+    }
+
+    pub fn merge(&mut self, other: &Self) {
+        for name in &other.names {
+            self.add_name(name);
+        }
+        self.timeouts = self.timeouts.saturating_add(other.timeouts);
+        self.errors = self.errors.saturating_add(other.errors);
         self.count = self.count.saturating_add(other.count);
         self.rows_read = self.rows_read.saturating_add(other.rows_read);
         self.rows_written = self.rows_written.saturating_add(other.rows_written);
         self.rows_returned = self.rows_returned.saturating_add(other.rows_returned);
-        self.duration = self.duration.saturating_add(other.duration);
+        self.total_ms += other.total_ms;
     }
 }

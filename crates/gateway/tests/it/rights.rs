@@ -50,7 +50,7 @@ const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the OpenAPI description, with a valid body. A path that begins with a dot is relative to [`DATABASES`].
-const TABLE: [(&str, &str, &str, Needs); 92] = [
+const TABLE: [(&str, &str, &str, Needs); 93] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -161,6 +161,12 @@ const TABLE: [(&str, &str, &str, Needs); 92] = [
     (
         "GET",
         "/tidemark/v1/databases/{database}/replicas",
+        "",
+        READ,
+    ),
+    (
+        "GET",
+        "/tidemark/v1/databases/{database}/slow-queries",
         "",
         READ,
     ),

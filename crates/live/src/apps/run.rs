@@ -29,7 +29,7 @@ use tidemark_router::outcome::await_outcome;
 use tidemark_router::{Attempt, Routable, trace};
 use tokio::time::Instant;
 
-use super::definitions::{self, BoundRead, Lookup, Prepared, TRIES_MAX};
+use super::definitions::{self, BoundRead, Lookup, TRIES_MAX};
 use super::failure::with_word;
 use crate::api::LiveGateway;
 use crate::watch::get::{self, CacheControl};
@@ -138,10 +138,13 @@ impl Routable for Call<'_> {
             let tried = match bound {
                 BoundCall::Read(query) => {
                     let outcome = definitions::read(gateway, user, database, query, options).await;
-                    outcome.and_then(|outcome| {
-                        unfinished.account = None;
-                        self.finish_read(database, &known, outcome)
-                    })
+                    match outcome {
+                        Ok(outcome) => {
+                            unfinished.account = None;
+                            self.finish_read(database, outcome).await
+                        }
+                        Err(failure) => Err(failure),
+                    }
                 }
                 BoundCall::Write(transaction) => {
                     Box::pin(self.write(database, transaction, options)).await
@@ -189,10 +192,9 @@ impl Routable for Call<'_> {
 
 impl Call<'_> {
     /// Charges what a read has cost, and builds its response.
-    fn finish_read(
+    async fn finish_read(
         &self,
         database: DatabaseId,
-        known: &Prepared,
         outcome: ReadOutcome,
     ) -> Result<Attempt<Response>, Failure> {
         let answer = match outcome {
@@ -212,20 +214,7 @@ impl Call<'_> {
         self.user
             .account
             .charge(answer.tally.duration + super::subscription::time_to_send(bytes));
-        if answer.tally.statements > 0 {
-            let statistics = &self.gateway.statistics;
-            let query = statistics.identify(&[tidemark_protocol::value::without_params(
-                &known.definition.result_step().sql,
-            )]);
-            statistics.count(
-                database,
-                &query,
-                &answer.tally,
-                bytes,
-                self.gateway.environment.clock.unix_ms(),
-            );
-        }
-        self.caller.check_after_wait(database, answer.delivered)?;
+        self.caller.check_after_read(database).await?;
         let control = if answer.is_volatile {
             CacheControl::NoStore
         } else {
@@ -249,22 +238,20 @@ impl Call<'_> {
             .caller
             .statements(database, statements, request, options)?;
         execute.run_max = Some(definitions::sql_time(gateway, user));
-        let answer = match await_outcome(execute.call.limit, self.caller.execute(execute)).await {
-            Ok(Executed::Answer(answer)) => answer,
-            Ok(Executed::Forward(why)) => return Ok(Attempt::Forward(why)),
-            Err(failure) => {
-                if let Some(word) = transaction.conflict(&failure) {
-                    return Err(with_word(failure, word));
-                }
-                return Err(transaction.explain(failure));
-            }
+        let run = gateway.begin_query(database, Some(query), Some(self.name));
+        let executed = await_outcome(execute.call.limit, self.caller.execute(execute)).await;
+        let executed = executed.map_err(|failure| match transaction.conflict(&failure) {
+            Some(word) => with_word(failure, word),
+            None => transaction.explain(failure),
+        });
+        run.end(&executed);
+        let answer = match executed? {
+            Executed::Answer(answer) => answer,
+            Executed::Forward(why) => return Ok(Attempt::Forward(why)),
         };
         user.account.charge(
             answer.tally.duration + super::subscription::time_to_send(answer.results.len()),
         );
-        if !answer.repeated {
-            gateway.count_query(database, &query, &answer);
-        }
         let rows = match last_rows(&answer.results).filter(|rows| rows.len() <= ANSWER_BYTES_MAX) {
             Some(rows) => rows,
             // The write has committed, so omit the rows instead of returning an error.

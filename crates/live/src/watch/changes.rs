@@ -175,6 +175,10 @@ impl Consumer {
             };
             let Some(message) = message else { continue };
             if let Message::Data { cursor, .. } = message {
+                if matches!(self.source, Some(AnySource::Here(_))) {
+                    let (gateway, database) = (&self.search.gateway, self.search.uuid);
+                    Box::pin(self.registration.check_after_read(gateway, database)).await?;
+                }
                 self.spec.request.since = cursor.into();
                 self.search.note_message();
             }

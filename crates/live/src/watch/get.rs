@@ -172,8 +172,8 @@ impl Routable for Get<'_> {
                     database,
                     &usage::of_answer(&answer.tally, answer.body.json.len()),
                 );
-                caller.check_after_wait(database, answer.delivered)?;
-                Ok(Attempt::Done(self.respond(database, answer)))
+                caller.check_after_read(database).await?;
+                Ok(Attempt::Done(self.respond(answer)))
             }
             ReadOutcome::Failed(failure, _) => Err(failure),
             ReadOutcome::Forward(why) => Ok(Attempt::Forward(why)),
@@ -231,10 +231,17 @@ impl Get<'_> {
                 "must be a SELECT to read a past state by GET",
             ));
         }
+        let query = self
+            .gateway
+            .statistics
+            .identify(std::slice::from_ref(&statement));
         let execute = self
             .caller
             .statements(database, vec![statement], None, options)?;
-        let answer = match self.caller.execute(execute).await? {
+        let run = self.gateway.begin_query(database, Some(query), None);
+        let executed = self.caller.execute(execute).await;
+        run.end(&executed);
+        let answer = match executed? {
             Executed::Answer(answer) => answer,
             Executed::Forward(why) => return Ok(Attempt::Forward(why)),
         };
@@ -247,16 +254,10 @@ impl Get<'_> {
             tally: answer.tally,
             delivered: answer.delivered,
         };
-        Ok(Attempt::Done(self.respond(database, answer)))
+        Ok(Attempt::Done(self.respond(answer)))
     }
 
-    fn respond(&self, database: DatabaseId, answer: ReadAnswer) -> Response {
-        let (statistics, environment) = (&self.gateway.statistics, &self.gateway.environment);
-        if answer.tally.statements > 0 {
-            let query = statistics.identify(std::slice::from_ref(&self.query.statement));
-            let (bytes, now_ms) = (answer.body.json.len(), environment.clock.unix_ms());
-            statistics.count(database, &query, &answer.tally, bytes, now_ms);
-        }
+    fn respond(&self, answer: ReadAnswer) -> Response {
         let control = self.cache_control(&answer);
         respond(self.head, answer, control)
     }

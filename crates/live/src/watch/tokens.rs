@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidemark_apps::Permit;
 use tidemark_gateway::access::Credential;
 use tidemark_gateway::metrics::Route;
-use tidemark_protocol::Failure;
+use tidemark_protocol::{DatabaseId, Failure};
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -123,6 +123,19 @@ impl Registration {
 
     pub(super) fn credential(&self) -> Credential {
         self.credential.clone()
+    }
+
+    /// Fails unless the token may have what this node's copy of the database has just given.
+    pub(super) async fn check_after_read(
+        &self,
+        gateway: &LiveGateway,
+        database: Option<DatabaseId>,
+    ) -> Result<(), Failure> {
+        let Some(database) = database else {
+            return Ok(());
+        };
+        let caller = gateway.caller_of(Route::Live, &self.credential().for_name_lookup());
+        caller.check_after_read(database).await
     }
 
     /// Fails once the subscription must end.

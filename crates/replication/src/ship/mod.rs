@@ -188,6 +188,7 @@ impl Shipper {
             wants_voters: Feature::VoterLists.is_in(features),
             packed: Feature::Compression.is_in(features),
             resumes: Feature::ResumableImages.is_in(features),
+            wants_restrictions: Feature::Restrictions.is_in(features),
             supports_cells,
             _orphan: orphan,
         };

@@ -30,6 +30,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use tidemark_host::budget::Reservation;
 use tidemark_net::{AuthorizedPeer, Packer};
 use tidemark_protocol::cluster::KnownReplica;
+use tidemark_protocol::node::Revocations;
 use tidemark_protocol::{LocalId, NodeId, Position, Term};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -41,8 +42,8 @@ use super::sender::{Heartbeats, Sender};
 use crate::feed::{After, Hold, Subscriber};
 use crate::source::Withheld;
 use crate::stream::{
-    Lineage, ReplicaMessage, SourceMessage, VOTER_URL_BYTES_MAX, VOTERS_PER_MESSAGE_MAX,
-    begins_message,
+    Lineage, ReplicaMessage, Restricted, SourceMessage, VOTER_URL_BYTES_MAX,
+    VOTERS_PER_MESSAGE_MAX, begins_message,
 };
 
 /// The bytes that are sent of one database before the next one is served.
@@ -64,6 +65,7 @@ pub(crate) struct Request {
     pub(crate) admitted: AuthorizedPeer,
     pub(crate) url: Option<String>,
     pub(crate) wants_voters: bool,
+    pub(crate) wants_restrictions: bool,
     /// Whether the replica accepts compressed messages.
     pub(crate) packed: bool,
     /// Whether the replica accepts an image's pages before `ImageBegin`.
@@ -151,6 +153,9 @@ struct ReplicaStream<'a> {
     probe: Option<Probe<'a>>,
     /// The list of voters last sent, or `None` if the replica did not request such lists.
     voters_sent: Option<Vec<(NodeId, String)>>,
+    /// The revoked tokens last sent, or `None` if the replica takes neither those nor restrictions.
+    revoked_sent: Option<Revocations>,
+    restricted_sent: HashMap<LocalId, Restricted>,
     /// Heartbeats sent since the replica's last message.
     unanswered: u32,
 }
@@ -213,6 +218,8 @@ impl<'a> ReplicaStream<'a> {
             next_probe: None,
             probe: None,
             voters_sent: request.wants_voters.then(Vec::new),
+            revoked_sent: request.wants_restrictions.then(Revocations::default),
+            restricted_sent: HashMap::new(),
             unanswered: 0,
         };
         if let Err(error) = stream.register_replica(replica).await {
@@ -314,6 +321,27 @@ impl<'a> ReplicaStream<'a> {
         if voters != *voters_sent {
             voters_sent.clone_from(&voters);
             self.sender.send(SourceMessage::Voters { voters }).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the revocations and a database's restrictions if they have changed. Call this after choosing the state to send next.
+    async fn send_restrictions(&mut self, database: LocalId) -> Result<(), ShipError> {
+        let Some(sent) = &mut self.revoked_sent else {
+            return Ok(());
+        };
+        let (tokens, restricted) = self.shipper.source.restrictions(database);
+        if std::mem::replace(sent, Arc::clone(&tokens)) != tokens {
+            self.sender.send(SourceMessage::Revoked { tokens }).await?;
+        }
+        if let Some(restricted) = restricted
+            && self.restricted_sent.insert(database, restricted) != Some(restricted)
+        {
+            let message = SourceMessage::Restricted {
+                database,
+                restricted,
+            };
+            self.sender.send(message).await?;
         }
         Ok(())
     }
@@ -457,6 +485,7 @@ impl<'a> ReplicaStream<'a> {
     /// Stops sending a database, and drops the stream's state for it.
     fn forget(&mut self, database: LocalId) {
         self.sent.remove(&database);
+        self.restricted_sent.remove(&database);
         self.images.cancel(database);
         self.holds.remove(&database);
     }
@@ -522,11 +551,9 @@ impl<'a> ReplicaStream<'a> {
         let Some(SendState::UpTo(position)) = self.sent.get(&database) else {
             return Ok(false);
         };
-        match self
-            .shipper
-            .feed
-            .after(database, *position, BATCH_BYTES_MAX)
-        {
+        let after = (self.shipper.feed).after(database, *position, BATCH_BYTES_MAX);
+        self.send_restrictions(database).await?;
+        match after {
             After::UpToDate => {
                 self.holds.remove(&database);
                 Ok(false)
@@ -558,6 +585,7 @@ impl<'a> ReplicaStream<'a> {
         let message = match event {
             ImageEvent::Message(message) => message,
             ImageEvent::End(database, position) => {
+                self.send_restrictions(database).await?;
                 self.sent.insert(database, SendState::UpTo(position));
                 self.subscriber.mark_changed(database);
                 SourceMessage::ImageEnd { database }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{LocalId, NodeId, Position, Region};
@@ -75,18 +75,16 @@ pub trait LeaseMessage: Serialize + DeserializeOwned {
 
     fn encode(&self) -> Bytes {
         let mut to = start();
-        to.put_slice(&serde_json::to_vec(self).expect("plain data"));
+        super::put_json(&mut to, self);
         seal(to, Self::KIND)
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, StreamError> {
-        let (got, payload) = parse_envelope(bytes)?;
+        let (got, mut payload) = parse_envelope(bytes)?;
         if got != Self::KIND {
             return Err(StreamError::Kind { got });
         }
-        serde_json::from_slice(&payload).map_err(|error| StreamError::Json {
-            reason: error.to_string(),
-        })
+        super::get_json(&mut payload)
     }
 }
 

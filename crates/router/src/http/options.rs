@@ -180,8 +180,12 @@ pub fn has_own_headers(from: &HeaderMap) -> bool {
 
 /// Whether a request must change nothing. A proxy may add its line after the client's, so any `true` counts.
 pub fn is_read_only(from: &HeaderMap) -> Result<bool, Failure> {
-    let mut lines = from.get_all(headers::READ_ONLY).into_iter();
-    Ok(parsed(from, headers::READ_ONLY)? == Some(true) || lines.any(|line| line == "true"))
+    let (name, mut is_read_only) = (headers::READ_ONLY, false);
+    for line in from.get_all(name) {
+        let text = value_text(Some(line), name)?.unwrap_or_default();
+        is_read_only |= text.parse::<bool>().map_err(|error| invalid(name, error))?;
+    }
+    Ok(is_read_only)
 }
 
 /// Reads `tidemark-read`, which may be spread over several lines.

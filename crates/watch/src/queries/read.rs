@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Shared;
 use super::database::{UNREADABLE, WatchedDatabase};
+use super::observer::ObservedRun;
 use super::query::{Answer, Query};
 use super::run::{RunError, Runner, deadline_exceeded};
 use super::socket::Socket;
@@ -329,6 +330,7 @@ async fn run_alone(
 ) -> Result<AnswerAt, RunError> {
     let begun = Instant::now();
     let copy = database.open().await.ok_or(RunError::Unreadable)?;
+    let observed = ObservedRun::begin(database, query);
     let (held, lent, query) = (Arc::clone(database), copy.clone(), Arc::clone(query));
     let read = move |permit: &ReadPermit| {
         let runner = Runner::new(Arc::clone(&held), lent.clone(), begun)?;
@@ -347,11 +349,13 @@ async fn run_alone(
         })
     };
     let expires = std::time::Instant::now() + DEADLINE_MAX;
-    let Some(ran) = copy
+    let ran = match copy
         .queue_read(&*database.shared.threads, expires, read)
         .await
-    else {
-        return Err(RunError::Failed(Failure::internal("the read panicked")));
+    {
+        Some(ran) => ran.map_err(|error| RunError::new(error, run_max.unwrap_or(DEADLINE_MAX))),
+        None => Err(RunError::Failed(Failure::internal("the read panicked"))),
     };
-    ran.map_err(|error| RunError::new(error, run_max.unwrap_or(DEADLINE_MAX)))
+    observed.end(ran.as_ref().map(|it| it.has_run.then_some(&*it.answer)));
+    ran
 }

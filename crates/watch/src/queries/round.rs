@@ -12,9 +12,10 @@ use tidemark_host::on_thread;
 use tidemark_protocol::failure_texts::needs_interval;
 
 use super::database::WatchedDatabase;
+use super::observer::ObservedRun;
 use super::patch::Patch;
 use super::query::Answer;
-use super::run::{RunError, Runner, timed};
+use super::run::{RunError, Runner, deadline_exceeded, timed};
 use super::table::{DueQuery, EntryId, ShownAnswer};
 
 /// A query that times out on a busy machine is retried with twice the timeout, up to this limit.
@@ -141,6 +142,23 @@ impl Round {
 
     /// Returns `None` if the run was too slow.
     fn run(&self, id: EntryId, due: &DueQuery) -> Result<Option<Arc<Answer>>, RunError> {
+        let database = &self.runner.database;
+        let observed = ObservedRun::begin(database, &due.query);
+        let ran = self.run_within_limit(id, due);
+        if let Ok(None) = ran {
+            let late = deadline_exceeded(database.shared.config.live_run_max);
+            observed.end(Err(&RunError::Failed(late)));
+        } else {
+            observed.end(ran.as_ref().map(Option::as_deref));
+        }
+        ran
+    }
+
+    fn run_within_limit(
+        &self,
+        id: EntryId,
+        due: &DueQuery,
+    ) -> Result<Option<Arc<Answer>>, RunError> {
         let work_max = self.runner.database.shared.config.live_run_max;
         let time_max = due.run_max.map_or(TIME_MAX, |max| max.min(TIME_MAX));
         let mut limit = work_max;

@@ -147,6 +147,7 @@ impl Fixture {
             &sizes.into(),
             config,
             &mut Registry::default(),
+            Box::new(|_| {}),
         ));
         Self {
             queries,

@@ -233,6 +233,8 @@ async fn suggests_an_index(walk: &mut Walk, node: &Node) {
         advice.json["result"]["suggestions"][0]["statement"],
         r#"CREATE INDEX idx_visits_page ON "visits" ("page")"#
     );
+    walk.get(node, "/tidemark/v1/databases/shop/slow-queries")
+        .await;
     for wrong in ["SELECT * FROM visits …", "SELECT * FROM missing"] {
         let refused = walk.post(node, path, json!({ "sql": wrong })).await;
         assert_eq!(refused.status, 400, "{}", refused.text);

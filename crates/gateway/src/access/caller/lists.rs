@@ -105,6 +105,20 @@ impl Caller<'_> {
         self.rights_by(|grants| grants.everywhere()) != Rights::NONE
     }
 
+    /// Whether the request may administer every database. Unlike a check, this records no refusal.
+    pub fn administers_all(&self) -> bool {
+        self.rights_by(|grants| grants.everywhere())
+            .has(Right::Administer)
+    }
+
+    /// Returns what the token grants on a database with this name and UUID, or on any database if `names` is empty.
+    pub fn granted(&self, names: &[&str]) -> Rights {
+        self.rights_by(|grants| match names {
+            [] => grants.anywhere(),
+            names => grants.on(names),
+        })
+    }
+
     /// Counts the transactions of the databases on which the request has a permission.
     async fn commits(&self) -> u64 {
         if self.sees_all() {

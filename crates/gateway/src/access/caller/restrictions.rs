@@ -3,9 +3,7 @@
 
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::node::OperationResult;
-use tidemark_protocol::{
-    DatabaseId, Delivered, Failure, FailureKind, Right, Rights, failure_texts,
-};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Right, Rights, failure_texts};
 
 use super::{Caller, Permissions};
 use crate::access::Grants;
@@ -107,18 +105,13 @@ impl Caller<'_> {
             .map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Judges the token again after a read that has waited. The node may have caught up with a revocation or a suspension meanwhile,
-    /// and the answer may have rows that were written after that.
-    pub fn check_after_wait(
-        &self,
-        database: DatabaseId,
-        delivered: Delivered,
-    ) -> Result<(), Failure> {
-        let (Ok(Permissions::Granted(grants)), false) =
-            (&self.permissions, delivered.waited.is_zero())
-        else {
-            return Ok(());
+    /// Judges a signed token again once a read has its state. The node may have been behind when the request came, and that state
+    /// may have rows that were written after a revocation or a suspension.
+    pub async fn check_after_read(&self, database: DatabaseId) -> Result<(), Failure> {
+        let Ok(Permissions::Granted(grants)) = &self.permissions else {
+            return self.check_token();
         };
+        self.guard.node.wait_for_restrictions().await?;
         self.check_not_revoked()?;
         if let Some(known) = self.cached.lock().as_mut() {
             *known = self.apply_restrictions(grants, known.database, known.granted);

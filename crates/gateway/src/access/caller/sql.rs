@@ -5,7 +5,7 @@ use std::future::ready;
 use futures_util::future::Either;
 use futures_util::{FutureExt, TryFutureExt};
 use tidemark_host::Deadline;
-use tidemark_protocol::connection_state::TokenTag;
+use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::sql::begins_with_write;
@@ -89,14 +89,15 @@ impl Caller<'_> {
                 .iter()
                 .any(|it| begins_with_write(&it.sql));
         let done = if_allowed(allowed, move || self.guard.node.execute(request));
-        let done = done.map(move |executed| {
-            if let (Ok(Executed::Answer(answer)), Purpose::Client) = (&executed, purpose) {
+        let done = done.then(move |executed| match &executed {
+            Ok(Executed::Answer(answer)) if purpose == Purpose::Client => {
                 self.count(database, answer);
-                if !answer.tally.wrote && !answer.repeated {
-                    self.check_after_wait(database, answer.delivered)?;
+                if self.has_signed_token() && !answer.tally.wrote && !answer.repeated {
+                    return Either::Right(self.release_read(database, executed).boxed());
                 }
+                Either::Left(ready(executed))
             }
-            executed
+            Ok(_) | Err(_) => Either::Left(ready(executed)),
         });
         // Audit permission errors afterwards, since SQLite's authorizer only finds them while preparing the statements.
         done.map_err(move |failure| {
@@ -112,6 +113,19 @@ impl Caller<'_> {
                 false => failure,
             }
         })
+    }
+
+    /// Returns the answer to a read if the token may still have it. The leader decides if this node cannot tell.
+    async fn release_read(
+        &self,
+        database: DatabaseId,
+        executed: Result<Executed, Failure>,
+    ) -> Result<Executed, Failure> {
+        match self.check_after_read(database).await {
+            Ok(()) => executed,
+            Err(it) if it.kind == FailureKind::Unavailable => Ok(Executed::Forward(Why::Behind)),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Authorizes and runs one action of an interactive transaction. Beginning a write transaction needs write permission, because it
@@ -206,14 +220,14 @@ impl Caller<'_> {
     pub async fn note_foreign_keys(
         &self,
         database: DatabaseId,
-        are_on: bool,
+        pragma: ForeignKeysPragma,
         options: &RequestOptions,
     ) -> Result<Option<Why>, Failure> {
         if !self.may_write(database) || !self.rights(database).has(Right::Schema) {
             return Ok(None);
         }
         let (node, call) = (&self.guard.node, self.call(database, options.left()?, None));
-        node.note_foreign_keys(call, database, self.token_tag(), are_on)
+        node.note_foreign_keys(call, database, self.token_tag(), pragma)
             .await
     }
 

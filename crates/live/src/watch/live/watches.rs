@@ -301,6 +301,9 @@ impl Watches {
                     cursor,
                     etags,
                 } => {
+                    if !Box::pin(self.may_send(etags)).await? {
+                        continue;
+                    }
                     self.search.note_message();
                     self.raise_floor(cursor.bookmark);
                     self.record_etags(json, etags);
@@ -315,6 +318,31 @@ impl Watches {
             }
             return Ok(message);
         }
+    }
+
+    /// Whether the tokens of these watches may have the results that the source has just given. If not, or if this is cancelled,
+    /// the source is dropped. The next one gives the results again.
+    async fn may_send(&mut self, results: &[(u64, ETag)]) -> Result<bool, Failure> {
+        let Some(source) = self.source.take_if(|it| matches!(it, AnySource::Here(_))) else {
+            return Ok(true);
+        };
+        let (gateway, database) = (Arc::clone(&self.search.gateway), self.search.uuid);
+        if let Some(own) = &self.own {
+            own.check_after_read(&gateway, database).await?;
+        }
+        for (id, _) in results {
+            if let Some(WatchEntry { registration, .. }) = self.watches.get(id).map(|it| &**it)
+                && let Err(failure) = registration.check_after_read(&gateway, database).await
+            {
+                if failure.kind == FailureKind::Unavailable {
+                    return Err(failure);
+                }
+                self.end(*id, failure);
+                return Ok(false);
+            }
+        }
+        self.source = Some(source);
+        Ok(true)
     }
 
     /// Records the ETags in a `state` update. Removes the "unchanged" entries that a new source sends after a failover.

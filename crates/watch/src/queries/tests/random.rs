@@ -271,6 +271,7 @@ async fn answers_are_true_at_their_bookmark_beside_a_writer() {
             &Default::default(),
             config,
             &mut Registry::default(),
+            Box::new(|_| {}),
         ));
         let mut writer = Writer::new(&node, seed);
         let writing = std::thread::spawn(move || {

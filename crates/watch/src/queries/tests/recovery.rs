@@ -54,6 +54,7 @@ async fn a_bookmark_of_an_earlier_epoch_gets_no_answer_unless_its_state_was_kept
         &Default::default(),
         fixture.queries.0.config,
         &mut Registry::default(),
+        Box::new(|_| {}),
     ));
     let mut client = fixture.client(&[]);
     let after = |id, bookmark| Watch {
