@@ -1,10 +1,13 @@
 //! `tidemark mcp` serves tools to a coding agent, by the Model Context Protocol over standard input and output.
 //!
 //! It is a client of the cluster, with the rights of its token. `messages` speaks the protocol, and `tools` does the work.
-//! `read_only` decides which SQL is a query, and `answer` bounds what the agent gets.
+//! `arguments` tidies what the agent sends, and `answer` bounds and marks what it gets. `read_only` decides which SQL is a query, and
+//! `own_branches` which databases are the agent's.
 
 mod answer;
+mod arguments;
 mod messages;
+mod own_branches;
 mod read_only;
 mod tools;
 
@@ -15,15 +18,16 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
 use tidemark_protocol::pattern::NamePattern;
-use tokio::sync::mpsc;
+use tokio::sync::{broadcast, mpsc};
 
+use self::own_branches::OwnBranches;
 use self::tools::Tools;
 use crate::access::NodeArgs;
 
 /// The longest message from the agent's program.
 const MESSAGE_BYTES_MAX: u64 = 16 << 20;
-/// So many requests are worked on at once. Further ones wait unread.
-const REQUESTS_MAX: usize = 8;
+/// So many messages may wait for their replies. Further ones wait unread.
+const UNANSWERED_MAX: usize = 256;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
@@ -41,15 +45,17 @@ pub(crate) struct Args {
 
 /// Answers requests until the input ends.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let tools = &Tools::new(args.nodes.client(args.deadline)?, args.allow_writes);
+    let client = args.nodes.client(args.deadline)?;
+    let tools = &Tools::new(client, args.allow_writes, OwnBranches::read(&args.nodes)?);
+    let cancelled = &broadcast::Sender::new(2 * UNANSWERED_MAX);
     let (sender, mut lines) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {
         let mut all = std::iter::from_fn(|| read_line().transpose());
         all.try_for_each(|line| sender.blocking_send(line))
     });
     let replies = stream::poll_fn(|context| lines.poll_recv(context))
-        .map(|line| async move { anyhow::Ok(messages::reply(&line?, tools).await) })
-        .buffer_unordered(REQUESTS_MAX);
+        .map(|line| async move { anyhow::Ok(messages::reply(&line?, tools, cancelled).await) })
+        .buffer_unordered(UNANSWERED_MAX);
     let mut replies = pin!(replies);
     while let Some(reply) = replies.next().await {
         if let Some(reply) = reply.context("read standard input")? {

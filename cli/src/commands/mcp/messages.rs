@@ -1,9 +1,10 @@
 //! The JSON-RPC messages of the Model Context Protocol (<https://modelcontextprotocol.io/specification>), for a server of tools.
 //!
 //! Clients of version 2026-07-28 name it in each request, and earlier ones begin with `initialize`. The server keeps no state
-//! about either. It ignores notifications, so a call that the client cancels still runs to its end.
+//! about either. A request that the client cancels is dropped, which closes its connection to the node, and gets no reply.
 
 use serde_json::{Value, json};
+use tokio::sync::broadcast::{Receiver, Sender};
 
 use super::MESSAGE_BYTES_MAX;
 use super::tools::{DESCRIPTIONS, INSTRUCTIONS, Tools};
@@ -25,18 +26,19 @@ const METHOD_NOT_FOUND: i32 = -32601;
 const INVALID_PARAMS: i32 = -32602;
 const UNSUPPORTED_VERSION: i32 = -32022;
 
-/// Returns the reply to a line of input, if it needs one.
-pub(super) async fn reply(line: &[u8], tools: &Tools) -> Option<Value> {
+/// Returns the reply to a line of input, if it needs one. `cancelled` passes the ids of cancelled requests to those of earlier lines.
+pub(super) async fn reply(line: &[u8], tools: &Tools, cancelled: &Sender<Value>) -> Option<Value> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     match serde_json::from_slice(line) {
         Ok(Value::Array(batch)) if !batch.is_empty() => {
             let mut replies = Vec::new();
-            for message in &batch {
-                replies.extend(reply_to(message, tools).await);
+            let all = Vec::from_iter(batch.iter().map(|it| (it, cancelled.subscribe())));
+            for (message, ids) in all {
+                replies.extend(reply_to(message, tools, cancelled, ids).await);
             }
             (!replies.is_empty()).then(|| replies.into())
         }
-        Ok(message) => reply_to(&message, tools).await,
+        Ok(message) => reply_to(&message, tools, cancelled, cancelled.subscribe()).await,
         Err(_) if line.trim_ascii().is_empty() => None,
         Err(why) => {
             let text = format!(
@@ -47,10 +49,23 @@ pub(super) async fn reply(line: &[u8], tools: &Tools) -> Option<Value> {
     }
 }
 
-async fn reply_to(message: &Value, tools: &Tools) -> Option<Value> {
+async fn reply_to(
+    message: &Value,
+    tools: &Tools,
+    cancelled: &Sender<Value>,
+    mut ids: Receiver<Value>,
+) -> Option<Value> {
     let outcome = match (message["method"].as_str(), message.get("id")) {
+        (Some("notifications/cancelled"), None) => {
+            let _ = cancelled.send(message["params"]["requestId"].clone());
+            return None;
+        }
         (Some(_), None) => return None,
-        (Some(method), Some(_)) => answer(method, &message["params"], tools).await,
+        (Some(method), Some(id)) => tokio::select! {
+            biased;
+            () = async { while ids.recv().await.as_ref() != Ok(id) {} } => return None,
+            outcome = answer(method, &message["params"], tools) => outcome,
+        },
         (None, _) => Err(error(INVALID_REQUEST, "the message has no method")),
     };
     Some(response(&message["id"], outcome))
@@ -133,7 +148,8 @@ mod tests {
         tidemark_net::install_crypto_provider();
         // No message here reaches a tool, so nothing is sent to this address.
         let client = tidemark_client::Client::builder("http://127.0.0.1:1");
-        let tools = Tools::new(client.build().unwrap(), Vec::new());
+        let tools = Tools::new(client.build().unwrap(), Vec::new(), Default::default());
+        let cancelled = Sender::new(1);
         let old = r#"{"id":1,"method":"ping","params":{"_meta":{"io.modelcontextprotocol/protocolVersion":"1999"}}}"#;
         for (line, code) in [
             ("{", PARSE_ERROR),
@@ -146,13 +162,18 @@ mod tests {
             ),
             (old, UNSUPPORTED_VERSION),
         ] {
-            let replied = reply(line.as_bytes(), &tools).await.unwrap();
+            let replied = reply(line.as_bytes(), &tools, &cancelled).await.unwrap();
             assert_eq!(replied["error"]["code"], code, "{line}");
         }
         for line in ["\r\n", r#"{"method":"notifications/initialized"}"#] {
-            assert_eq!(reply(line.as_bytes(), &tools).await, None);
+            assert_eq!(reply(line.as_bytes(), &tools, &cancelled).await, None);
         }
-        let batch = reply(br#"[{"id":"a","method":"ping"},{"method":"x"}]"#, &tools).await;
+        let batch = reply(
+            br#"[{"id":"a","method":"ping"},{"method":"x"}]"#,
+            &tools,
+            &cancelled,
+        )
+        .await;
         assert_eq!(
             batch,
             Some(json!([{ "jsonrpc": "2.0", "id": "a", "result": {} }]))

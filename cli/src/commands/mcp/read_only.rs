@@ -6,6 +6,8 @@
 use anyhow::{bail, ensure};
 use tidemark_protocol::sql::{Verb, head, only_reads, tokens};
 
+use super::answer::own;
+
 /// The PRAGMAs whose argument names what they describe. That of any other may be a new value.
 const DESCRIBING_PRAGMAS: [&str; 10] = [
     "foreign_key_check",
@@ -25,18 +27,20 @@ pub(super) fn query(sql: &str, limit: usize) -> anyhow::Result<String> {
     let mut words = Vec::from_iter(tokens(sql));
     while words.pop_if(|it| it.is(";")).is_some() {}
     let Some(last) = words.last() else {
-        bail!("sql has no statement");
+        bail!(own("sql has no statement"));
     };
     ensure!(
         !words.iter().any(|it| it.is(";")),
-        "query runs one statement; call it once for each"
+        own("query runs one statement; call it once for each")
     );
     let head = head(sql);
     let is_query = match head.pragma() {
         Some((name, _)) => {
             ensure!(
                 DESCRIBING_PRAGMAS.contains(&&*name),
-                "query runs only PRAGMAs that describe or check tables. Read a setting as in SELECT * FROM pragma_user_version"
+                own(
+                    "query runs only PRAGMAs that describe or check tables. Read a setting as in SELECT * FROM pragma_user_version"
+                )
             );
             true
         }
@@ -44,7 +48,9 @@ pub(super) fn query(sql: &str, limit: usize) -> anyhow::Result<String> {
     };
     ensure!(
         is_query,
-        "query only reads. To change something, use migrate; to see a statement's plan, use plan"
+        own(
+            "query only reads. To change something, use migrate; to see a statement's plan, use plan"
+        )
     );
     let ends = ["LIMIT", "VALUES", "PRAGMA", "EXPLAIN"];
     let has_own_end = words.iter().any(|it| it.depth == 0 && it.is_any(&ends));

@@ -3,6 +3,9 @@
 //! Each looks its database up once, checks that the agent may change it, and from then on uses its UUID. Each answers with the way
 //! to undo what it did.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde::Deserialize;
 use tidemark_client::{
@@ -12,7 +15,7 @@ use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
 use tidemark_protocol::sql::{Verb, head, statements};
 
-use super::{Answer, Tools, read_only, with_differences};
+use super::{Answer, Tools, own, read_only, with_differences};
 use crate::commands::db::find_database;
 use crate::commands::migrations::{
     LocalSchema, RebuildCheck, StaleSearch, mentions_statements, read_schema, without_rows,
@@ -25,6 +28,8 @@ use crate::output::counted;
 const BRANCHES_MAX: usize = 10;
 /// The most rows that `copy_rows` writes, each by a statement of its own.
 const COPIED_ROWS_MAX: usize = 10_000;
+/// How long `copy_rows` looks for the writes that it has overwritten.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,17 +43,19 @@ pub(super) struct CopyArguments {
 
 impl Tools {
     pub(super) fn may_change(&self, database: &DatabaseInfo) -> bool {
-        self.branches.lock().contains(&database.uuid)
+        self.branches.has(&database.uuid)
             || self.allowed.iter().any(|it| it.matches(&database.name))
     }
 
-    async fn find_writable(&self, database: &str) -> anyhow::Result<DatabaseInfo> {
+    pub(super) async fn find_writable(&self, database: &str) -> anyhow::Result<DatabaseInfo> {
         let info = find_database(&self.client, Some(database)).await?;
         ensure!(
             self.may_change(&info),
-            "nothing was changed: you may change only branches that you have made since this server started, and {0} is none. \
+            own(format!(
+                "nothing was changed: you may change only branches that you have made, and {0} is none. \
              Make a branch of it, or ask the user, who can make the change or start the server with --allow-writes {0}",
-            info.name
+                info.name
+            ))
         );
         Ok(info)
     }
@@ -59,34 +66,53 @@ impl Tools {
         label: Option<String>,
         at: Option<String>,
     ) -> anyhow::Result<String> {
-        let _turn = self.branching.lock().await;
-        let count = self.branches.lock().len();
-        ensure!(
-            count < BRANCHES_MAX,
-            "you have {count} branches already; delete one with delete_branch"
-        );
+        let turn = Arc::clone(&self.branching).lock_owned().await;
+        if self.branches.count() >= BRANCHES_MAX {
+            let all = self.client.list_databases().await?;
+            let count = all.iter().filter(|it| self.branches.has(&it.uuid)).count();
+            ensure!(
+                count < BRANCHES_MAX,
+                own(format!(
+                    "you have {count} branches already; delete one with delete_branch"
+                ))
+            );
+        }
         let parent = find_database(&self.client, Some(database)).await?;
         // The fixed part of the name lets a token cover these branches, and keeps them from taking a name that others will need.
         let label = label.unwrap_or_else(|| format!("{:06x}", fastrand::u32(..1 << 24)));
         let name = format!("{}-agent-{label}", parent.name);
-        let at = self.past(&parent.uuid, at).await?;
-        let made = self.client.branch_database(&parent.uuid, &name, at).await;
-        let made = made.with_context(|| format!("create the branch {name}"))?;
-        self.branches.lock().push(made.uuid);
-        Ok(format!(
-            "Created {name} from {}. You may change it. To undo this, call delete_branch.",
-            parent.name
-        ))
+        let at = self.past(&parent.uuid, at).await?.map(Past::Bookmark);
+        let (client, branches) = (self.client.clone(), Arc::clone(&self.branches));
+        // The node finishes a branch even if the call is cancelled, and the agent must then be able to delete it.
+        let making = tokio::spawn(async move {
+            let _turn = turn;
+            let made = client.branch_database(&parent.uuid, &name, at).await;
+            let made =
+                made.with_context(|| own(format!("the branch {name} could not be created")))?;
+            let limit = match branches.add(&made.uuid) {
+                Ok(()) => String::new(),
+                Err(error) => format!(
+                    " until this server ends, which cannot save its list of branches: {error}"
+                ),
+            };
+            anyhow::Ok(format!(
+                "Created {name} from {}. You may change it{limit}. To undo this, call delete_branch.",
+                parent.name
+            ))
+        });
+        making.await?
     }
 
     pub(super) async fn delete_branch(&self, database: &str) -> anyhow::Result<String> {
         let DatabaseInfo { name, uuid, .. } = find_database(&self.client, Some(database)).await?;
         ensure!(
-            self.branches.lock().contains(&uuid),
-            "nothing was deleted: {name} is no branch that you have made since this server started. The user can run `tidemark db delete {name}`"
+            self.branches.has(&uuid),
+            own(format!(
+                "nothing was deleted: {name} is no branch that you have made. The user can run `tidemark db delete {name}`"
+            ))
         );
         self.client.delete_database(&uuid).await?;
-        self.branches.lock().retain(|it| *it != uuid);
+        self.branches.remove(&uuid);
         Ok(format!(
             "Deleted {name}. To undo this, the user can run `tidemark db undelete {uuid}`."
         ))
@@ -104,10 +130,7 @@ impl Tools {
         let check = script::drop_check(&sql).unwrap_or_default();
         let before = self.client.current_bookmark(&info.uuid).await?;
         let (client, uuid) = (&self.client, &*info.uuid);
-        let send = |sql: String| async move {
-            let ran = client.run_script(uuid, &sql).await;
-            ran.map_err(|error| explain(&error, before))
-        };
+        let send = |sql: String| async move { anyhow::Ok(client.run_script(uuid, &sql).await?) };
         // The node reports violated keys and lost rows at the last statement, so that must not be a check of a search index.
         let script = |searches: &str| match searches {
             "" => format!("{check}{sql}"),
@@ -115,16 +138,22 @@ impl Tools {
         };
         let rebuild = RebuildCheck::new(&sql, false);
         let ran = rebuild.run((client, uuid), script, send).await;
-        let (outcome, warnings) = ran.map_err(|error| match error.is::<StaleSearch>() {
-            true => anyhow!("nothing was changed: {error}"),
-            false => error,
+        let (outcome, warnings) = ran.map_err(|error| match error.downcast::<Error>() {
+            Ok(error) => explain(error, before),
+            Err(error) if error.is::<StaleSearch>() => error.context(own("nothing was changed")),
+            Err(error) => error,
         })?;
         notes.extend(warnings);
         let after = outcome.bookmark.and_then(|it| it.parse().ok());
         let changes = installed.changes(&self.client, &info.uuid).await;
         notes.extend(changes.map(|it| format!("the SQL {it}")));
+        // The notes quote names from the database, so they are data.
+        let mut answer = Answer::default();
+        for note in notes {
+            answer.add(&serde_json::json!({ "note": note }));
+        }
         Ok(self
-            .report("The SQL was committed", &info, (before, after), &notes)
+            .report("The SQL was committed", &info, (before, after), answer)
             .await)
     }
 
@@ -146,13 +175,12 @@ impl Tools {
             ];
             Review::of(LocalSchema::of_migrations(migrations), &changes)
         });
-        let review = review.await?.map_err(|error| {
-            anyhow!("nothing was changed, because the SQL leaves a named statement that cannot run: {error:#}. Mend it in the same SQL")
-        })?;
+        let review = review.await?.context(own(
+            "nothing was changed, because the SQL leaves a named statement that cannot run. Mend it in the same SQL",
+        ))?;
         if let Some(guard) = review.new_open_guard(&self.client, uuid).await? {
-            bail!(
-                "nothing was changed, because the SQL would release a guard that may admit everybody. {guard}"
-            );
+            let refusal = "nothing was changed, because the SQL would release a guard that may admit everybody";
+            return Err(anyhow!("{guard}").context(own(refusal)));
         }
         Ok(review.warnings)
     }
@@ -168,10 +196,10 @@ impl Tools {
             .client
             .restore_database(&info.uuid, Past::Bookmark(to))
             .await;
-        let restored = restored.map_err(|error| explain(&error, before))?;
+        let restored = restored.map_err(|error| explain(error, before))?;
         let done = format!("The state {} was restored", short(to));
         let states = (restored.previous_bookmark, Some(restored.bookmark));
-        Ok(self.report(&done, &info, states, &[]).await)
+        Ok(self.report(&done, &info, states, Answer::default()).await)
     }
 
     /// Reads rows from any state, and writes them without passing them through the agent.
@@ -179,33 +207,35 @@ impl Tools {
         let info = self.find_writable(&arguments.database).await?;
         ensure!(
             !statements(&arguments.write).any(|it| head(it).verb.changes_schema()),
-            "write must not change the schema; use migrate for that"
+            own("write must not change the schema; use migrate for that")
         );
-        let select = read_only::query(&arguments.select, COPIED_ROWS_MAX + 1).context("select")?;
+        let select = read_only::query(&arguments.select, COPIED_ROWS_MAX + 1);
+        let select = select.map_err(|error| own(format!("select must be a query: {error}")))?;
         let source = match &arguments.from_database {
             Some(other) => self.uuid(other).await?,
             None => info.uuid.clone(),
         };
-        let read = self.read(source, &select, Vec::new(), arguments.at).await?;
-        let rows = read
-            .await
-            .context("select")?
-            .results
-            .pop()
-            .unwrap_or_default()
-            .rows;
-        ensure!(!rows.is_empty(), "nothing was changed: select has no rows");
+        let at = self.past(&source, arguments.at).await?;
+        let read = self.read(&source, &select, Vec::new(), at).await;
+        let mut results = read.context("select")?.results;
+        let rows = results.pop().unwrap_or_default().rows;
+        ensure!(
+            !rows.is_empty(),
+            own("nothing was changed: select has no rows")
+        );
         ensure!(
             rows.len() <= COPIED_ROWS_MAX,
-            "nothing was changed: select has more than {COPIED_ROWS_MAX} rows. Copy them in parts, by ranges of their key"
+            own(format!(
+                "nothing was changed: select has more than {COPIED_ROWS_MAX} rows. Copy them in parts, by ranges of their key"
+            ))
         );
         // A node answers with this character in the place of bytes that are not UTF-8.
         let is_inexact = |it: &Value| matches!(it, Value::Text(text) if text.contains(char::REPLACEMENT_CHARACTER));
         if let Some(at) = rows.iter().find_map(|row| row.iter().position(is_inexact)) {
-            bail!(
+            bail!(own(format!(
                 "nothing was changed: column {} of select has text that may not be valid UTF-8. To copy its exact bytes, select CAST(column AS BLOB), and write CAST(? AS TEXT)",
                 at + 1
-            );
+            )));
         }
         let done = format!(
             "The statement ran for {}, and was committed",
@@ -217,30 +247,33 @@ impl Tools {
         });
         let before = self.client.current_bookmark(&info.uuid).await?;
         let written = self.client.database(&info.uuid).batch(statements).await;
-        let after = written.map_err(|error| explain(&error, before))?.bookmark;
+        let after = written.map_err(|error| explain(error, before))?.bookmark;
         let after = after.and_then(|it| it.parse().ok());
-        Ok(self.report(&done, &info, (before, after), &[]).await)
+        let mut answer = Answer::default();
+        answer.say("It may have overwritten later writes: that could not be checked.");
+        if let (Some(at), Some(after)) = (at, after) {
+            let search = self.overwritten(&info, (&source, at), (before, after));
+            if let Ok(Ok(found)) = tokio::time::timeout(SEARCH_TIME_MAX, search).await {
+                answer = found;
+            }
+        }
+        Ok(self.report(&done, &info, (before, after), answer).await)
     }
 
-    /// Describes a write that has taken effect, so it cannot fail.
-    async fn report(
+    /// Describes a write that has taken effect, so it cannot fail. `answer` has the details that the tool already knows.
+    pub(super) async fn report(
         &self,
         done: &str,
         database: &DatabaseInfo,
         (before, after): (Bookmark, Option<Bookmark>),
-        notes: &[String],
+        mut answer: Answer,
     ) -> String {
-        let mut answer = Answer::default();
-        answer.say(format!(
+        answer.say_first(format!(
             "{done} in {}. To undo this and all later writes, call restore with to: {before}",
             database.name
         ));
         if let Some(after) = after {
             answer.say(format!("The new state is {}.", short(after)));
-        }
-        // These quote names from the database, so they are data.
-        for note in notes {
-            answer.add(&serde_json::json!({ "note": note }));
         }
         let query = CompareQuery {
             from: Some(Moment::Bookmark(before)),
@@ -258,17 +291,16 @@ impl Tools {
 }
 
 /// Says whether a write that has failed may have taken effect.
-fn explain(error: &Error, before: Bookmark) -> anyhow::Error {
-    let text = error.to_string();
+pub(super) fn explain(error: Error, before: Bookmark) -> anyhow::Error {
     if error.may_have_happened() {
-        anyhow!(
-            "{text}. It may have taken effect, so check with history before you repeat it. The state before was {before}"
-        )
-    } else if let Some(harm) = failure_texts::why_check_drops_failed(&text) {
-        anyhow!(
-            "nothing was changed: {harm}. If those rows should go, delete or change them before the DROP TABLE"
-        )
+        anyhow!(error).context(own(format!(
+            "the write may have taken effect, so check with history before you repeat it. The state before was {before}"
+        )))
+    } else if let Some(harm) = failure_texts::why_check_drops_failed(&error.to_string()) {
+        anyhow!("{harm}").context(own(
+            "nothing was changed, because a DROP TABLE would change other rows. If those should go, delete or change them before it"
+        ))
     } else {
-        anyhow!("nothing was changed: {text}")
+        anyhow!(error).context(own("nothing was changed"))
     }
 }
