@@ -225,6 +225,30 @@ async fn user_works_for_a_day_at_a_desk_and_on_a_phone() {
     }
 }
 
+/// The console asks before a write to all rows, counts what the user changed, and offers only what the token may do.
+#[tokio::test(flavor = "multi_thread")]
+async fn console_guards_against_slips_and_offers_a_reader_no_writes() {
+    let files = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| files.path().join(name).display().to_string();
+    let (private, public) = (path("private.pem"), path("public.pem"));
+    let token = |words: &[&str]| {
+        let made = Command::new(node_program())
+            .arg("token")
+            .args(words)
+            .output();
+        String::from_utf8(made.expect("the program runs").stdout).expect("text")
+    };
+    fs::write(&public, token(&["key", "--out", &private])).expect("write the key");
+    let reader = token(&["create", "--key", &private, "--read", "*"]);
+    let owner = "token-of-the-owner";
+    let words = ["--token-key-file", &public, "--token", owner];
+    let cluster = Cluster::with_flags(node_program(), &[], &words).await;
+    let tokens = [owner.as_ref(), reader.trim().as_ref()];
+    if let Some(script) = Script::start_with("guards", &cluster.primary.url(), &tokens).await {
+        script.ends().await;
+    }
+}
+
 /// Search must find one database among many. One that lacks a migration or did not respond must not show as up to date.
 /// The filters must find suspended and full databases without opening the others.
 #[tokio::test(flavor = "multi_thread")]

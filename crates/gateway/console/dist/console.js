@@ -1,1 +1,1 @@
-import{K as o,M as r,Q as t,ia as i}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();
+import{K as o,M as r,Q as t,ka as i}from"./chunk.js";var a=()=>import("./pages.js");t().page!=="query"&&a();var e=!1;o(async()=>{if(!e){e=!0;for(let m of[a,()=>import("./charts.js"),i])await m().catch(s=>console.error(s))}});r();

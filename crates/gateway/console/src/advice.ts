@@ -1,8 +1,8 @@
 // Shows the index that would help a slow query, with the plans that prove it.
 
-import { post, run } from "./api.js";
+import { run } from "./api.js";
 import { touch } from "./databases.js";
-import { attempt, el, messageOf } from "./dom.js";
+import { attempt, el } from "./dom.js";
 import { edit, refresh, saw } from "./query.js";
 import { isScan } from "./results.js";
 
@@ -11,44 +11,23 @@ interface Advice {
   suggestions: { table: string; statement: string; plan: string[] }[];
 }
 
-/** The list is redrawn every few seconds. It reuses these rows, so that the node plans each query once. */
-const rows = new Map<string, HTMLElement>();
-/** The node gets one question at a time. */
-let asking = Promise.resolve();
-
-export function forgetAdvice(): void {
-  rows.clear();
+interface Advised {
+  advice: Advice | null;
+  advice_error: string | null;
 }
 
-/** Returns the table row below a query. It stays hidden unless there is something to report. */
-export function adviceRow(database: string, sql: string): HTMLElement {
-  const known = rows.get(sql);
-  if (known) return known;
-  const row = el("tr.advice", { hidden: true });
-  const show = (content: HTMLElement) => {
-    row.append(el("td", { colspan: 6 }, content));
-    row.hidden = false;
-  };
-  rows.set(sql, row);
-  if (!/^(SELECT|WITH|UPDATE|DELETE|INSERT\b.*\bSELECT)\b/i.test(sql)) return row;
-  asking = asking.then(async () => {
-    if (rows.get(sql) !== row) return;
-    try {
-      const path = `/tidemark/v1/databases/${encodeURIComponent(database)}/suggest-index`;
-      const advice = await post<Advice>(path, { sql });
-      if (advice.suggestions.length > 0) show(card(database, advice));
-    } catch (error) {
-      show(el("p.hint", {}, `Not checked for an index: ${messageOf(error)}`));
-    }
-  });
-  return row;
+/** Returns the table row below a query, if there is something to report. */
+export function adviceRow(database: string, { advice, advice_error }: Advised): HTMLElement | null {
+  const row = (content: HTMLElement) => el("tr.advice", {}, el("td", { colspan: 8 }, content));
+  if (advice_error) return row(el("p.hint", {}, `Not checked for an index: ${advice_error}`));
+  return advice?.suggestions.length ? row(card(database, advice)) : null;
 }
 
 function card(database: string, { plan, suggestions }: Advice): HTMLElement {
   const sql = suggestions.map(({ statement }) => `${statement};`).join("\n");
   const noun = suggestions.length > 1 ? "indexes" : "index";
   const notice = el("p.notice", { role: "alert" });
-  const create = el("button.primary", { type: "button" }, `Create the ${noun}`);
+  const create = el("button.primary", { type: "button", "data-needs": "schema" }, `Create the ${noun}`);
   const open = el("button", { type: "button", onclick: () => edit(sql) }, "Open as a query");
   const controls = el("div.controls", {}, create, open, el("span.hint", {}, "Writes wait while an index is built."));
   create.addEventListener("click", () =>

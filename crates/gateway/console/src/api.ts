@@ -70,6 +70,8 @@ export interface StatementResult {
     rows_read?: number;
     timings?: { sql_duration_ms: number };
   };
+  /** The console sets this if more rows have changed than `meta.changes` counts. */
+  changedMore?: boolean;
 }
 
 /** In a statement of a batch, a bigint is an INTEGER and every number is a REAL. */

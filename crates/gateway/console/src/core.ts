@@ -4,6 +4,7 @@ import "./fonts.js";
 import "./token.js";
 import "./nodes.js";
 import "./navigation.js";
+import "./rights.js";
 import "./create.js";
 import "./deleted.js";
 import "./files.js";

@@ -65,5 +65,10 @@ function item({ uuid, name, deleted_at = "" }: Deleted): HTMLElement {
     });
   };
   const when = el("span.detail", { title: uuid }, `deleted ${localTime(new Date(deleted_at))}`);
-  return el("li", {}, el("div", {}, el("b", {}, name), when), el("form.joined", { onsubmit }, field, button));
+  return el(
+    "li",
+    {},
+    el("div", {}, el("b", {}, name), when),
+    el("form.joined", { onsubmit, "data-needs": "administer" }, field, button),
+  );
 }

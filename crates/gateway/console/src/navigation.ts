@@ -4,6 +4,7 @@ import { address, amend, go, href, needsDatabase, onAddress, type Page } from ".
 import { cluster, onDatabases, onLook } from "./cluster.js";
 import { choose, database, onChoice } from "./databases.js";
 import { $, el, icon, refill, say } from "./dom.js";
+import { counted } from "./format.js";
 import { firstFew, unlisted } from "./listing.js";
 import { onSchema } from "./query.js";
 import type { Table } from "./schema.js";
@@ -60,7 +61,13 @@ export function showPlace(): void {
     return el("li", {}, link);
   };
   const wanted = search.value.toLowerCase();
-  refill($("table-names"), ...tables.filter(({ name }) => name.toLowerCase().includes(wanted)).map(item));
+  const found = tables.filter(({ name }) => name.toLowerCase().includes(wanted));
+  const shadows = found.filter(({ kind }) => kind === "shadow");
+  refill($("table-names"), ...found.filter(({ kind }) => kind !== "shadow").map(item));
+  refill($("shadow-names"), ...shadows.map(item));
+  say($("shadow-count"), `${counted(shadows.length, "table")} of search indexes`);
+  $("shadows").hidden = shadows.length === 0;
+  if (shadows.some(({ name }) => name === table)) $<HTMLDetailsElement>("shadows").open = true;
 }
 
 function listDatabases(): void {
@@ -92,7 +99,7 @@ onChoice(() => {
 });
 onSchema((found, failure) => {
   tables = found;
-  say($("tables-summary"), failure ? "" : String(found.length));
+  say($("tables-summary"), failure ? "" : String(found.filter(({ kind }) => kind !== "shadow").length));
   showPlace();
 });
 onDatabases(showPlace);

@@ -3,6 +3,7 @@
 import { go } from "./address.js";
 import { type Ran, run } from "./api.js";
 import { cluster, onDatabases, onLook } from "./cluster.js";
+import { confirmAction } from "./confirm.js";
 import { database, databaseId, onChoice, touch } from "./databases.js";
 import { $, el, messageOf } from "./dom.js";
 import { Editor } from "./editor.js";
@@ -11,11 +12,13 @@ import { draft, forgetPast, keepDraft, past, remember } from "./memory.js";
 import { resultTable } from "./results.js";
 import { schema, type Table } from "./schema.js";
 import { explained, quoted } from "./sql.js";
+import { takeCounts, withCounts, withoutWhere } from "./writes.js";
 
 const HINT = "SELECT name FROM sqlite_schema";
 const TABLES =
   "SELECT name, type FROM sqlite_schema WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite_%' ORDER BY name";
 const SCHEMA_EVERY_MS = 5000;
+const QUOTED_CHARACTERS_MAX = 300;
 
 const isMac = /Mac|iPhone|iPad/.test(navigator.platform);
 /** Newest bookmark of the session, by database: they mean nothing to another. */
@@ -130,6 +133,23 @@ async function execute(changed = (sql: string) => sql): Promise<void> {
     answer.replaceChildren("There is no database yet: create one first.");
     return;
   }
+  const sent = changed(sql);
+  const sweeping = withoutWhere(sent).join("; ");
+  if (!sweeping) return send(name, sql, sent);
+  const shown = sweeping.length > QUOTED_CHARACTERS_MAX ? `${sweeping.slice(0, QUOTED_CHARACTERS_MAX)}…` : sweeping;
+  confirmAction({
+    verb: "Change",
+    object: "every row",
+    text: `Without a WHERE, this applies to every row of its table in ${name}: ${shown}`,
+    act: async () => void send(name, sql, sent),
+  });
+  // The Enter of Ctrl+Enter must not answer the question too.
+  $("confirm-cancel").focus();
+}
+
+/** Runs `sent` and shows the answer. `sql` is what the user wrote. */
+async function send(name: string, sql: string, sent: string): Promise<void> {
+  const answer = $("answer");
   untouched = false;
   running = new AbortController();
   setRunning(true);
@@ -139,7 +159,8 @@ async function execute(changed = (sql: string) => sql): Promise<void> {
   const contract = $<HTMLSelectElement>("contract").value;
   const bookmark = contract === "session" ? inSession(name) : contract;
   try {
-    const done = await run(name, changed(sql), { bookmark, stop: running.signal });
+    const done = await run(name, withCounts(sent), { bookmark, stop: running.signal });
+    done.results = takeCounts(sent, done.results);
     clearTimeout(waiting);
     saw(name, done.bookmark);
     answer.replaceChildren(...told(done));

@@ -11,11 +11,11 @@ const ROWS_SHOWN = 200;
 const PLAN = "id,parent,notused,detail";
 
 /** One result of a statement. `number` counts from 1 and is null when it is the only one. */
-export function resultTable(database: string, { results, meta }: StatementResult, number: number | null): HTMLElement {
-  const { columns, rows } = results ?? { columns: [], rows: [] };
+export function resultTable(database: string, result: StatementResult, number: number | null): HTMLElement {
+  const { columns, rows } = result.results ?? { columns: [], rows: [] };
   const said = number == null ? null : el("h3", {}, `Statement ${number}`);
   if (columns.length === 0) {
-    return el("div.result", {}, said, el("p.hint", {}, changes(meta)));
+    return el("div.result", {}, said, el("p.hint", {}, changes(result)));
   }
   if (columns.join() === PLAN) return el("div.result", {}, said, planTree(rows));
   const label = number == null ? "Rows" : `Rows of statement ${number}`;
@@ -72,9 +72,10 @@ export function isScan(detail: string): boolean {
   return /^SCAN (?!CONSTANT ROW|\()/.test(detail) && !/ USING (COVERING )?INDEX | VIRTUAL TABLE /.test(detail);
 }
 
-function changes(meta: StatementResult["meta"]): string {
+function changes({ meta, changedMore }: StatementResult): string {
   if (!meta?.changed_db) return "No rows.";
-  return meta.changes ? `${counted(meta.changes, "row")} changed.` : "Done.";
+  const own = meta.changes ? `${counted(meta.changes, "row")} changed.` : "Done.";
+  return changedMore ? `${own} The rows of triggers, foreign keys and search indexes are not counted.` : own;
 }
 
 function isNumber(value: Value | undefined): boolean {

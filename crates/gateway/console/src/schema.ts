@@ -130,6 +130,11 @@ export async function schema(database: string, state: RunOptions): Promise<Table
   }
   const all = [...tables.values()];
   for (const [table, sql] of definitions) named(all, String(table))?.definitions.push(String(sql));
+  // SQLite does not know the tables of libSQL's vector indexes as shadow tables.
+  for (const name of ["libsql_vector_meta", ...indexes.map((row) => row[1])]) {
+    const shadow = tables.get(`${name}_shadow`);
+    if (shadow && tables.has("libsql_vector_meta_shadow")) shadow.kind = "shadow";
+  }
   const views = all.filter(({ kind }) => kind === "view");
   const addViews = async (only = "") => {
     const { results } = await run(database, columnsOf("view", only), state);

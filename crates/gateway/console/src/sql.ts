@@ -40,3 +40,11 @@ export function explained(text: string): string {
 export function quoted(name: string): string {
   return `"${name.replaceAll('"', '""')}"`;
 }
+
+const WORD =
+  /(?:'[^']*')+|(?:"[^"]*")+|`[^`]*`|\[[^\]]*\]|--[^\n]*|\/\*.*?(?:\*\/|$)|[-+]?\d*\.\d+|[-+]\d+|[\w$\u0080-\uffff]+|\S/gs;
+
+/** Returns the keywords, names, literals and signs of a statement, without its comments. */
+export function words(statement: string): string[] {
+  return (statement.match(WORD) ?? []).filter((word) => !/^(--|\/\*)/.test(word));
+}

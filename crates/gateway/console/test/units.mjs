@@ -6,7 +6,7 @@ import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 
 process.env.TZ = "America/St_Johns";
-const modules = ["address", "moment", "save", "table/selection", "table/values"];
+const modules = ["address", "moment", "save", "table/choices", "table/selection", "table/values", "writes"];
 const contents = modules.map((name) => `export * from "./${name}.js";`).join("");
 const resolveDir = fileURLToPath(new URL("../src", import.meta.url));
 const { outputFiles } = await build({ stdin: { contents, resolveDir }, bundle: true, format: "esm", write: false });
@@ -83,4 +83,45 @@ test("CSV escapes formulas in names and texts, and leaves numbers alone", () => 
   const lines = ["'=a", "'@b", "' +c", `"'\td"`, '"e;=f"', "-1.5", "-2", "-", ""];
   assert.equal(source.csv(result, true), lines.join("\r\n"));
   assert.equal(source.csv(result, false), lines.join("\r\n").replaceAll("'", ""));
+});
+
+test("only a WHERE of the statement itself spares the question", () => {
+  const trigger =
+    "CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE u SET a = CASE 1 WHEN 1 THEN 2 END; DELETE FROM u; END";
+  for (const sql of [
+    "delete from t",
+    "/* WHERE */ UPDATE t SET a = 'WHERE', \"where\" = 1 -- WHERE id = 1",
+    "UPDATE t SET a=(SELECT b FROM u WHERE u.id = t.id)",
+    "WITH few AS (SELECT 1 WHERE 1) DELETE FROM t RETURNING nowhere",
+  ]) {
+    assert.deepEqual(source.withoutWhere(`SELECT 1 WHERE 1; ${trigger}; ${sql}`), [sql]);
+  }
+  for (const sql of [
+    "UPDATE t SET a=(1)WHERE(b)",
+    "INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a = 2",
+    "EXPLAIN QUERY PLAN DELETE FROM t",
+    "CREATE TABLE u (a REFERENCES t ON DELETE CASCADE)",
+    "SELECT 'a; DELETE FROM t'",
+  ]) {
+    assert.deepEqual(source.withoutWhere(sql), []);
+  }
+  assert.equal(source.withCounts(trigger), trigger);
+  assert.equal(source.withCounts(`${trigger}; DELETE FROM t`).match(/changes\(\)/g).length, 1);
+});
+
+test("a CHECK gives choices only if it allows nothing else", () => {
+  const choices = (rest) => source.choicesOf({ definitions: [`CREATE TABLE t (b, A ${rest})`] }, { name: "A" });
+  assert.deepEqual(choices("CHECK(a in('new','it''s', ' ', 'x, y)'))"), ["new", "it's", " ", "x, y)"]);
+  assert.deepEqual(choices(', CONSTRAINT c CHECK ("t"."a" IN (-1, 2.5, NULL))'), ["-1", "2.5"]);
+  assert.deepEqual(choices("CHECK (a IS NULL OR a IN ('x' /* or 'y' */))"), ["x"]);
+  for (const rest of [
+    "CHECK (b IN (1))",
+    "CHECK (a NOT IN (1))",
+    "CHECK (a IN (1) OR a > 5)",
+    "CHECK (b IS NULL OR a IN (1))",
+    "CHECK (a IN (1, b))",
+    "DEFAULT 'CHECK ( a IN ( 1 ) )'",
+  ]) {
+    assert.deepEqual(choices(rest), [], rest);
+  }
 });

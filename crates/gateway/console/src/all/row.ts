@@ -32,7 +32,7 @@ export class Row {
 
   constructor(database: Named, on: { edited: () => void; deleted: () => void }) {
     const button = (kind: string, verb: string, onclick: () => void) =>
-      el(kind, { type: "button", "aria-label": `${verb} ${database.name}`, onclick }, verb);
+      el(kind, { type: "button", "data-needs": "administer", "aria-label": `${verb} ${database.name}`, onclick }, verb);
     const edit = button("button", "Edit", () => editDatabase(this.database, on.edited));
     const remove = button("button.danger", "Delete", () => confirmDeletion(this.database, on.deleted));
     const box = { viewBox: `0 0 ${CURVE.width} ${CURVE.height}`, "aria-hidden": "true" };

@@ -6,6 +6,7 @@ import { bytes } from "../format.js";
 import { save } from "../save.js";
 import type { Column } from "../schema.js";
 import { type Change, Changes } from "./changes.js";
+import { choiceButtons, choicesOf } from "./choices.js";
 import { cellOf, type Reader, type Row } from "./reader.js";
 import { isLarge, textOf, typedValue } from "./values.js";
 
@@ -127,6 +128,7 @@ function field(
     row && size > 0 ? downloadButton(changes.reader, row, column.name) : null,
     column.notNull || column.key > 0 ? null : el("label", {}, isNull, " NULL"),
     text,
+    readonly ? null : choiceButtons(choicesOf(changes.reader.table, column), text),
   );
 }
 

@@ -6,6 +6,7 @@ import { count } from "../format.js";
 import type { Column } from "../schema.js";
 import { drawCell, drawHeader, fittingWidth } from "./cells.js";
 import type { Changes } from "./changes.js";
+import { choiceButtons, choicesOf } from "./choices.js";
 import { cellOf, type Row } from "./reader.js";
 import type { Rows, Span } from "./rows.js";
 import { Scroller } from "./scroller.js";
@@ -378,6 +379,9 @@ export class Grid {
       const onmousedown = (event: Event) => event.preventDefault();
       box.append(el("button", { type: "button", tabindex: -1, title: "Set to NULL", onclick, onmousedown }, "NULL"));
     }
+    const choices = choiceButtons(choicesOf(this.rows.reader.table, column), field, () => void this.finishEdit());
+    choices?.classList.toggle("above", index - this.first > this.pageRows / 2);
+    if (choices) box.append(choices);
     field.value = typed ?? textOf(before);
     field.addEventListener("input", () => {
       isTouched = true;

@@ -111,7 +111,8 @@ function show(): void {
   showTabs();
   for (const id of ["rows-tools", "rows-panel"]) $(id).hidden = page !== "tables";
   $("schema-panel").hidden = page !== "schema";
-  $("row-add").hidden = $("table-drop").hidden = $("table-export").hidden = reader.readOnly !== null;
+  $("row-add").hidden = $("table-drop").hidden = reader.readOnly !== null;
+  $("table-export").hidden = !!at || table.kind === "view" || table.kind === "shadow";
   say($("rows-hint"), reader.readOnly ?? "Double-click a cell or press Enter to edit it.");
   $("past").hidden = !at;
   if (at) {

@@ -2,6 +2,7 @@
 
 import { randomId, run, type Statement, type Value } from "../api.js";
 import { inSession, saw } from "../query.js";
+import { isReadOnly } from "../rights.js";
 import { named, primaryKey, type Table } from "../schema.js";
 import { quoted } from "../sql.js";
 import { ALIAS, conditionsOf, qualified, type Selection } from "./selection.js";
@@ -70,7 +71,7 @@ export class Reader {
     if (this.selection.at) return "The past is read-only.";
     if (this.table.kind === "view") return "A view is read-only.";
     if (this.table.kind === "shadow") return "This table belongs to a search index, and is read-only.";
-    return null;
+    return isReadOnly() ? "Your token may only read." : null;
   }
 
   /** Counts the selected rows that also meet `more`. */
