@@ -37,8 +37,8 @@ pub enum ForeignKeysPragma {
     On,
     /// No table was copied since.
     Off,
-    /// The request has gone on to copy a table, before the leader knew of the PRAGMA.
-    OffBeforeCopy,
+    /// The request has also written, and so may have copied a table before the leader knew of the PRAGMA.
+    OffWithWrites,
 }
 
 /// The values of SQLite's functions of the same names.

@@ -356,7 +356,7 @@ impl Sql {
         self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
         if let (Some(admission), Some(token)) = (options.admission, token) {
-            run.earlier_pragma = admission.earlier_pragma(token);
+            (run.token, run.earlier_pragma) = (Some(token), admission.earlier_pragma(token));
         }
         let count = texts.len();
         let result = texts

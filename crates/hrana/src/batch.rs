@@ -156,7 +156,6 @@ async fn transact(
         stream.state.undone = true;
         return Ok(());
     }
-    stream.foreign_keys.run("BEGIN");
     let (steps, statements): (Vec<usize>, Vec<Statement>) = program.runs.into_iter().unzip();
     let ran = match statements.is_empty() {
         true => Ok(Vec::new()),

@@ -5,13 +5,14 @@
 //!
 //! An `OFF` at the end of a request always goes to the leader. Many programs send the PRAGMA before other SQL on every connection.
 //! So an `OFF` before reads goes there only if the leader lacks it, and an `ON` only if this node knows of an `OFF`.
+//! Neither waits for an election.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_protocol::connection_state::{ConnectionState, ForeignKeysPragma, TokenTag};
-use tidemark_protocol::sql::{Verb, head, tokens};
+use tidemark_protocol::sql::{Verb, head};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::Instant;
 
@@ -30,10 +31,6 @@ pub(super) enum ForeignKeys {
     Off,
     /// Other statements have followed.
     OffAndUsed,
-    /// A transaction has followed, for which the client meant the PRAGMA. A dump is imported like that.
-    OffForTransaction,
-    /// A statement that may have copied a table has followed, and no drop since.
-    OffAndCopied,
     On,
 }
 
@@ -41,7 +38,6 @@ impl ForeignKeys {
     /// Notes a `PRAGMA foreign_keys` that takes effect. An `ON` after the request's own `OFF` ends only that.
     pub(super) fn set(&mut self, are_on: bool) {
         *self = match (*self, are_on) {
-            (Self::OffAndCopied, false) => Self::OffAndCopied,
             (_, false) => Self::Off,
             (Self::Nothing | Self::On, true) => Self::On,
             (_, true) => Self::Nothing,
@@ -50,20 +46,9 @@ impl ForeignKeys {
 
     /// Notes another statement.
     pub(super) fn run(&mut self, sql: &str) {
-        if matches!(self, Self::Nothing | Self::On) {
-            return;
+        if *self == Self::Off && head(sql).verb != Verb::Pragma {
+            *self = Self::OffAndUsed;
         }
-        let head = head(sql);
-        let copies = matches!(head.action(), Verb::Insert | Verb::Update | Verb::Create)
-            && head.table().is_some()
-            && tokens(sql).any(|it| it.is("from"));
-        *self = match (*self, head.verb) {
-            _ if copies => Self::OffAndCopied,
-            (Self::Off | Self::OffAndUsed, Verb::Begin) => Self::OffForTransaction,
-            (Self::Off, Verb::Pragma) => Self::Off,
-            (Self::Off, _) | (Self::OffAndCopied, Verb::Drop) => Self::OffAndUsed,
-            (other, _) => other,
-        };
     }
 }
 
@@ -102,21 +87,19 @@ impl Stream<'_> {
         let is_listed = || gateway.names.has_foreign_keys_off(database, token);
         let has_leader = || !gateway.health.election_wait().is_zero();
         let pragma = match self.foreign_keys {
-            ForeignKeys::On if is_listed() || recently_off.has((database, token)) => {
+            ForeignKeys::On
+                if (is_listed() || recently_off.has((database, token))) && has_leader() =>
+            {
                 ForeignKeysPragma::On
             }
             // A transaction that was begun after the PRAGMA uses it.
             _ if self.state.open.is_some() => return Ok(()),
-            ForeignKeys::Off => ForeignKeysPragma::Off,
-            ForeignKeys::OffAndUsed if self.wrote || (!is_listed() && has_leader()) => {
-                ForeignKeysPragma::Off
+            ForeignKeys::Off | ForeignKeys::OffAndUsed if self.wrote => {
+                ForeignKeysPragma::OffWithWrites
             }
-            ForeignKeys::OffAndCopied if self.wrote => ForeignKeysPragma::OffBeforeCopy,
-            ForeignKeys::Nothing
-            | ForeignKeys::OffAndUsed
-            | ForeignKeys::OffForTransaction
-            | ForeignKeys::OffAndCopied
-            | ForeignKeys::On => return Ok(()),
+            ForeignKeys::Off => ForeignKeysPragma::Off,
+            ForeignKeys::OffAndUsed if !is_listed() && has_leader() => ForeignKeysPragma::Off,
+            ForeignKeys::Nothing | ForeignKeys::OffAndUsed | ForeignKeys::On => return Ok(()),
         };
         let are_on = pragma == ForeignKeysPragma::On;
         if !are_on {

@@ -246,10 +246,7 @@ impl<'r> Stream<'r> {
                 let text = "SQLite error: attempt to write a readonly database";
                 Err(refusal("SQLITE_READONLY", text))
             }
-            Kind::Begin(mode) => {
-                self.foreign_keys.run(&statement.sql);
-                self.begin(mode).await?
-            }
+            Kind::Begin(mode) => self.begin(mode).await?,
             Kind::Commit if is_open => self.commit().await?,
             Kind::Commit => Err(no_transaction("commit")),
             Kind::Rollback if is_open => self.roll_back().await?,

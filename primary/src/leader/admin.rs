@@ -183,10 +183,9 @@ impl Leader<'_> {
         let is_listed = attributes.has_foreign_keys_off(token);
         let are_on = pragma == ForeignKeysPragma::On;
         if !are_on {
-            // The writer follows the copies of a token only once the catalogue lists it.
-            let knows_all_copies = pragma == ForeignKeysPragma::Off;
+            let has_written = pragma == ForeignKeysPragma::OffWithWrites;
             let (pragmas, sender) = (&self.context.earlier_pragmas, (self.term, database, token));
-            pragmas.turn_off(sender, is_listed, knows_all_copies);
+            pragmas.turn_off(sender, is_listed, has_written);
         }
         let (tag, now_ms, off) = (
             token.to_string(),

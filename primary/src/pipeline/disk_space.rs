@@ -355,6 +355,11 @@ impl Admission for DatabaseAdmission {
         Some(self.context.earlier_pragmas.get(sender))
     }
 
+    fn unreported_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
+        let sender = (self.context.term()?, self.database, token);
+        Some(self.context.earlier_pragmas.unreported(sender))
+    }
+
     fn is_above_limit(&self, pages: u32) -> bool {
         self.limit()
             .is_some_and(|limit| size_limit::bytes(pages) > limit.bytes)

@@ -23,21 +23,36 @@ pub(crate) struct EarlierPragmas(Mutex<VecDeque<(Sender, EarlierPragma)>>);
 impl EarlierPragmas {
     /// Returns the PRAGMA of a token that the catalogue lists.
     pub(super) fn get(&self, sender: Sender) -> EarlierPragma {
-        let all = self.0.lock();
-        let known = all.iter().find(|(it, _)| *it == sender);
-        known.map_or_else(|| EarlierPragma::new(false), |(_, pragma)| pragma.clone())
+        self.find(sender)
+            .unwrap_or_else(|| EarlierPragma::new(false))
     }
 
-    /// Notes an `OFF`. If the catalogue lists the token already, the copies since its earlier `OFF` still count.
-    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool, knows_all_copies: bool) {
-        let pragma = match is_listed {
+    /// Returns where to note the copies of an unlisted token that writes without foreign keys. Its request may yet report an `OFF`.
+    pub(super) fn unreported(&self, sender: Sender) -> EarlierPragma {
+        self.find(sender)
+            .unwrap_or_else(|| self.insert(sender, EarlierPragma::new(true)))
+    }
+
+    /// Notes an `OFF`. The copies since a listed token's earlier `OFF` still count, and so do those of the PRAGMA's own request.
+    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool, has_written: bool) {
+        let pragma = match is_listed || has_written {
             true => self.get(sender),
-            false => EarlierPragma::new(knows_all_copies),
+            false => EarlierPragma::new(true),
         };
-        pragma.renew();
+        self.insert(sender, pragma).renew();
+    }
+
+    fn find(&self, sender: Sender) -> Option<EarlierPragma> {
+        let all = self.0.lock();
+        let known = all.iter().find(|(it, _)| *it == sender);
+        known.map(|(_, pragma)| pragma.clone())
+    }
+
+    fn insert(&self, sender: Sender, pragma: EarlierPragma) -> EarlierPragma {
         let mut all = self.0.lock();
         all.retain(|(it, _)| *it != sender);
-        all.push_front((sender, pragma));
+        all.push_front((sender, pragma.clone()));
         all.truncate(PRAGMAS_MAX);
+        pragma
     }
 }

@@ -8,6 +8,8 @@ use tidemark_protocol::{Bookmark, FailureKind, Value, headers};
 use crate::api::{Answer, ApiError, ApiRequest, is_disk_fault, is_disk_full};
 use crate::judge::Rows;
 
+pub(crate) const KEYS_OFF: &str = "PRAGMA foreign_keys = OFF";
+
 crate::listed! {
     /// A protocol that runs statements as one transaction.
     pub(crate) enum Entrance {
@@ -50,10 +52,14 @@ impl Entrance {
                     [only] => execute(only),
                     several => transaction(several),
                 };
-                let requests = setting
-                    .map(execute)
-                    .into_iter()
-                    .chain([main, json!({ "type": "close" })]);
+                // Otherwise the PRAGMA would count for a rebuild on the token's other streams.
+                let end = setting.filter(|it| *it == KEYS_OFF);
+                let end =
+                    end.map(|_| json!({ "type": "sequence", "sql": "PRAGMA foreign_keys = ON" }));
+                let requests = (setting.map(execute).into_iter())
+                    .chain([main])
+                    .chain(end)
+                    .chain([json!({ "type": "close" })]);
                 return ApiRequest::pipeline(
                     database,
                     json!({ "requests": Json::from_iter(requests) }),
@@ -78,7 +84,10 @@ impl Entrance {
             Self::D1 => &json["result"],
             Self::Binding => json,
             Self::Hrana => {
-                let main = items(&json["results"]).rev().nth(1);
+                let main = items(&json["results"])
+                    .rev()
+                    .skip(1)
+                    .find(|it| it["response"]["type"] != "sequence");
                 return Reply::new(answer, hrana_results(main.unwrap_or(json)));
             }
         };

@@ -38,6 +38,12 @@ pub trait Admission: Debug + Send + Sync {
         None
     }
 
+    /// Returns where to note what this token copies while its own connection has foreign keys off. A later drop may depend on that.
+    fn unreported_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
+        let _ = token;
+        None
+    }
+
     /// Whether a file of so many pages is larger than the database's size limit.
     fn is_above_limit(&self, pages: u32) -> bool;
 

@@ -9,7 +9,7 @@
 //! | was copied since the PRAGMA | foreign keys are off for the drop | in doubt |
 //! | was copied, and dropped once since. That drop may have been rolled back. | in doubt | in doubt |
 //! | was read by a trigger or an `UPDATE`, which may have copied it | in doubt | in doubt |
-//! | is not known to have been copied, but an earlier leader may have seen that | in doubt | in doubt |
+//! | is not known to have been copied, but an earlier leader may have seen that, or a trigger has inserted rows | in doubt | in doubt |
 //! | was not copied | as usual | as usual |
 //!
 //! A drop in doubt is refused if it costs rows of another table ([`super::drop_check`]). A copy counts even if it is rolled back,
@@ -24,6 +24,7 @@ use tidemark_protocol::sql::{Verb, head};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::authorizer::StatementFacts;
 use super::table_drops::Step;
 
 /// How long the PRAGMA counts after it was sent, or after the last copy or drop for which it counted.
@@ -79,9 +80,11 @@ impl EarlierPragma {
         }
     }
 
-    /// Notes a statement that has written, and the tables that it has read through views and triggers.
-    pub(super) fn note(&self, sql: &str, read_indirectly: &[String]) {
+    /// Notes a statement that has written.
+    pub(super) fn note(&self, sql: &str, facts: &StatementFacts) {
         let (step, mut state) = (Step::of(sql), self.0.lock());
+        let read_indirectly = facts.read_indirectly.as_slice();
+        state.knows_all_copies &= !facts.trigger_inserts;
         let known = |table: &str| state.copied.get(&hash(table)).copied();
         let (names, is_in_doubt) = match step {
             Step::Copy(copy) if head(sql).action() != Verb::Update => {

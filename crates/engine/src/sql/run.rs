@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tidemark_protocol::connection_state::QUERY_ONLY;
+use tidemark_protocol::connection_state::{FOREIGN_KEYS, QUERY_ONLY, TokenTag};
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
 
@@ -54,6 +54,7 @@ pub(super) struct Run<'a> {
     /// The database is known to allow double-quoted strings.
     pub(super) allows_double_quotes: bool,
     pub(super) kept: KeptValues,
+    pub(super) token: Option<TokenTag>,
     /// The client's token has turned foreign keys off on another connection.
     pub(super) earlier_pragma: Option<EarlierPragma>,
 }
@@ -82,6 +83,7 @@ impl<'a> Run<'a> {
             had_temporary: false,
             allows_double_quotes: false,
             kept: KeptValues::default(),
+            token: None,
             earlier_pragma: None,
         }
     }
@@ -259,10 +261,14 @@ impl Sql {
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;
         }
-        if let Some(earlier) = &run.earlier_pragma
-            && !is_read_only
-        {
-            earlier.note(prepared.sql(), &prepared.facts().read_indirectly);
+        let unreported = || {
+            let token = run
+                .token
+                .filter(|_| self.settings.contains_key(FOREIGN_KEYS))?;
+            run.options.admission?.unreported_pragma(token)
+        };
+        if !is_read_only && let Some(pragma) = run.earlier_pragma.clone().or_else(unreported) {
+            pragma.note(prepared.sql(), prepared.facts());
         }
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;

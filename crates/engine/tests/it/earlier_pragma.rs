@@ -12,6 +12,10 @@ const ROOMS: &str = "CREATE TABLE room (id INTEGER PRIMARY KEY); INSERT INTO roo
     CREATE TABLE post (room REFERENCES room ON DELETE CASCADE); INSERT INTO post VALUES (1), (2);
     CREATE TABLE new (id INTEGER PRIMARY KEY, topic);";
 const COPY: &str = "INSERT INTO new (id) SELECT id FROM \"Room\"";
+const COPY_BY_TRIGGER: &str =
+    "CREATE TRIGGER copy AFTER UPDATE ON room BEGIN INSERT INTO new (id) VALUES (new.id); END";
+const COPY_ALL_BY_TRIGGER: &str = "CREATE TABLE kept (id INTEGER PRIMARY KEY);
+    CREATE TRIGGER copy AFTER INSERT ON new BEGIN INSERT INTO kept SELECT * FROM room; END";
 const DROP: &str = "DROP TABLE room";
 const RENAME: &str = "ALTER TABLE new RENAME TO room";
 const IN_DOUBT: &str =
@@ -101,7 +105,6 @@ fn all_other_statements_have_foreign_keys() {
     for requests in [
         &[DROP][..],
         &["INSERT INTO new (id) SELECT room + 5 FROM post", DROP],
-        &["UPDATE new SET topic = (SELECT 1 FROM room)", DROP],
         &[COPY, "DELETE FROM room"],
         &[&format!("{COPY}; {DROP}; {RENAME}; DELETE FROM room")],
     ] {
@@ -116,6 +119,26 @@ fn a_drop_in_doubt_is_refused_if_it_costs_rows() {
         (false, true, &[DROP]),
         (false, false, &[COPY, DROP]),
         (true, true, &[COPY, DROP, RENAME, DROP]),
+        (
+            true,
+            true,
+            &["UPDATE new SET topic = (SELECT 1 FROM room)", DROP],
+        ),
+        (
+            true,
+            true,
+            &["UPDATE new SET topic = r.id FROM room r", DROP],
+        ),
+        (
+            true,
+            true,
+            &[COPY_BY_TRIGGER, "UPDATE room SET id = id", DROP],
+        ),
+        (
+            true,
+            true,
+            &[COPY_ALL_BY_TRIGGER, "INSERT INTO new VALUES (1, 1)", DROP],
+        ),
     ] {
         let refused = posts_after(knows_all_copies, is_recent, requests).unwrap_err();
         assert!(refused.contains(IN_DOUBT), "{requests:?}: {refused}");

@@ -6,11 +6,10 @@ use super::Client;
 use super::writes::Way;
 use crate::credentials::tenant;
 use crate::database::{Database, Work};
-use crate::entrance::{Entrance, hrana_results};
+use crate::entrance::{Entrance, KEYS_OFF, hrana_results};
 use crate::sql::Topic;
 use crate::{Violation, ensure};
 
-pub(super) const KEYS_OFF: &str = "PRAGMA foreign_keys = OFF";
 const FILL: [&str; 8] = [
     "DROP TABLE IF EXISTS pets",
     "DROP TABLE IF EXISTS owners",

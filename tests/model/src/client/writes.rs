@@ -9,14 +9,13 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::past::bookmark_in;
-use super::rebuilds::KEYS_OFF;
 use super::requests::{Done, Settled};
 use crate::Violation;
 use crate::action::Action;
 use crate::api::{Answer, ApiError, ApiRequest};
 use crate::credentials::{NAMES_WITH_APP, OWNER, name, user};
 use crate::database::{Database, Outcome, State, Work};
-use crate::entrance::{Entrance, Reply, rows};
+use crate::entrance::{Entrance, KEYS_OFF, Reply, rows};
 use crate::journal::InFlight;
 use crate::judge::{Rows, SCHEMA, Session};
 use crate::sql::{self, TOUCH, Topic, VACUUM};

@@ -63,12 +63,56 @@ async fn a_rebuild_keeps_its_rows_at_any_node_until_the_pragma_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pragma_that_its_own_stream_uses_neither_begins_nor_ends_another() {
+async fn a_pragma_before_other_statements_counts() {
+    let (cell, leader) = with_shop().await;
+    let (node, leader) = (&cell.replicas[0], &cell.voters[leader]);
+    let text = async |sql: String| {
+        pipeline(
+            node,
+            &Value::Null,
+            &json!([{ "type": "sequence", "sql": sql }]),
+        )
+        .await
+    };
+    for after in [
+        "SELECT 1",
+        "CREATE TABLE IF NOT EXISTS other (a)",
+        "BEGIN; CREATE TABLE third (a); COMMIT",
+    ] {
+        run(node, &FILL).await;
+        text(format!("{OFF}; {after}")).await;
+        run_apart(leader, &[COPY, DROP, RENAME, ON]).await;
+        assert_eq!(posts(leader).await, "2", "{after}");
+    }
+    run(node, &FILL).await;
+    text(format!("{OFF}; BEGIN; {COPY}; COMMIT")).await;
+    run_apart(node, &[DROP, RENAME, ON]).await;
+    assert_eq!(posts(leader).await, "2");
+
+    run(node, &FILL).await;
+    let trigger = format!("CREATE TRIGGER copy AFTER INSERT ON other BEGIN {COPY}; END");
+    run(node, &[&trigger]).await;
+    text(format!(
+        "{OFF}; BEGIN; INSERT INTO other VALUES (1); COMMIT"
+    ))
+    .await;
+    let refused = send(node, &[DROP]).await["results"][0].to_string();
+    assert!(refused.contains("on another connection"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dump_protects_no_table_and_a_stream_ends_only_its_own_pragma() {
     let (cell, _) = with_shop().await;
     let node = &cell.replicas[0];
     run(node, &FILL).await;
-    run(node, &[OFF, "SELECT 1"]).await;
-    run_apart(node, &[COPY, DROP, RENAME]).await;
+    let dump = format!("{OFF}; BEGIN; INSERT INTO post VALUES (1); COMMIT");
+    pipeline(
+        node,
+        &Value::Null,
+        &json!([{ "type": "sequence", "sql": dump }]),
+    )
+    .await;
+    run_apart(node, &[DROP, RENAME]).await;
     assert_eq!(posts(node).await, "0");
 
     run(node, &FILL).await;
