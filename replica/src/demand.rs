@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
-use tidemark_protocol::attributes::Attributes;
+use tidemark_protocol::attributes::{Attributes, Restrictions};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
@@ -163,7 +163,7 @@ impl Demand {
 
     /// Returns the position of the catalogue from which a database's listing was taken.
     pub(crate) fn listed_at(&self, id: LocalId) -> Option<Position> {
-        Some(self.table.read().get(id)?.listing.catalogue)
+        Some(self.table.read().get(id)?.listed_at)
     }
 
     /// Returns the newest position of a cell's catalogue, among `known` and those in that cell's listings.
@@ -209,6 +209,14 @@ impl Demand {
     /// Queues a refresh of the listing with this local id.
     pub(crate) fn refresh(&self, id: LocalId) {
         self.queue_refresh(id, |_| ());
+    }
+
+    /// Queues a refresh if a source has named other restrictions than the listing has. Only the listing outlasts a restart.
+    pub(crate) fn compare_restrictions(&self, id: LocalId, named: Restrictions) {
+        let differs = |held: &OnDemandCopy| held.listing.entry.attributes.restrictions != named;
+        if self.table.read().get(id).is_some_and(differs) {
+            self.refresh(id);
+        }
     }
 
     fn queue_refresh(&self, id: LocalId, note: impl FnOnce(&mut OnDemandCopy)) {

@@ -218,10 +218,14 @@ impl Names for Replica {
     }
 
     fn restrictions(&self, database: DatabaseId) -> Restrictions {
-        (self.state.newer_restrictions(database))
-            .or_else(|| listed(&self.state, database, |it| it.attributes.restrictions))
-            .or_else(|| self.state.demand.attribute(database, |it| it.restrictions))
-            .unwrap_or_default()
+        let newer = self
+            .state
+            .copy_by_uuid(database)
+            .and_then(|it| self.state.newer_restrictions(&it));
+        // This comes even if newer ones are known, because it renews an old listing. Only that shows the end of a restriction.
+        let stored = listed(&self.state, database, |it| it.attributes.restrictions)
+            .or_else(|| self.state.demand.attribute(database, |it| it.restrictions));
+        newer.or(stored).unwrap_or_default()
     }
 
     fn reads(&self, database: DatabaseId) -> Reads {

@@ -212,8 +212,7 @@ impl ReplicaState {
     }
 
     /// Returns the restrictions that a database's source has named, unless the catalogue or the listing here is as new.
-    pub(crate) fn newer_restrictions(&self, uuid: DatabaseId) -> Option<Restrictions> {
-        let copy = self.copy_by_uuid(uuid)?;
+    pub(crate) fn newer_restrictions(&self, copy: &DatabaseCopy) -> Option<Restrictions> {
         let named = *copy.restricted.lock().as_deref()?;
         let known = match copy.stream().holds_catalogue {
             true => *self.catalogue_read_at.borrow(),

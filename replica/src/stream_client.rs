@@ -450,6 +450,9 @@ impl StreamClient {
             } => {
                 if let Some(copy) = self.copy(database) {
                     *copy.restricted.lock() = Some(Box::new(restricted));
+                    self.state
+                        .demand
+                        .compare_restrictions(database, restricted.restrictions);
                 }
             }
             SourceMessage::Welcome { .. } => {

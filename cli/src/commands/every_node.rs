@@ -172,7 +172,8 @@ impl EveryNode {
         // A replica that restarts on an empty disk keeps its URL under a new id, and its old id leaves the map.
         ensure!(
             other == node.id || self.is_on_map(&node.id),
-            "its URL {url} now leads to node {other}, which may have replaced it"
+            "its URL {url} now leads to node {other}, which may have replaced it. If so, forget it with DELETE /tidemark/v1/replicas/{}",
+            node.id
         );
         ensure!(
             other == node.id,

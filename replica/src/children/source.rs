@@ -155,7 +155,19 @@ impl Source for ParentSource {
 
     fn restrictions(&self, database: LocalId) -> (Revocations, Option<Restricted>) {
         let copy = self.state.copy(database);
-        let restricted = copy.and_then(|it| it.restricted.lock().as_deref().copied());
+        let restricted = copy.and_then(|copy| {
+            let mut named = *copy.restricted.lock().as_deref()?;
+            // No source names the end of a restriction, but the catalogue here shows it.
+            if copy.stream().holds_catalogue && self.state.newer_restrictions(&copy).is_none() {
+                named.restrictions = self
+                    .state
+                    .catalogue()?
+                    .get(database)?
+                    .attributes
+                    .restrictions;
+            }
+            Some(named)
+        });
         (self.stream.revoked.lock().clone(), restricted)
     }
 

@@ -126,6 +126,7 @@ fn renew(held: &mut OnDemandCopy, mut listing: Listing) -> bool {
             &listing.epoch_ends,
             listing.position.epoch,
         );
+    held.listed_at = listing.catalogue;
     if old.catalogue.epoch >= listing.catalogue.epoch {
         // Keep the old catalogue position: the stream may have yet to check that the cell still has that state.
         listing.catalogue = old.catalogue;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidemark_catalogue::Catalogue;
 use tidemark_directory::Listing;
-use tidemark_protocol::{DatabaseId, LocalId};
+use tidemark_protocol::{DatabaseId, LocalId, Position};
 use tokio::time::Instant;
 
 use super::pins;
@@ -34,6 +34,8 @@ pub(super) struct Table {
 #[derive(Debug)]
 pub(super) struct OnDemandCopy {
     pub(super) listing: Listing,
+    /// The position of the catalogue from which the newest listing was taken. The one in `listing` may be older.
+    pub(super) listed_at: Position,
     /// The replication state, or `None` while the copy is paused.
     pub(super) followed: Option<ActiveCopy>,
     /// The time when the copy was last paused, in milliseconds since 1970.
@@ -88,6 +90,7 @@ impl OnDemandCopy {
         Self {
             is_pinned: pins::is_pinned(pins, &listing.entry),
             bytes: listing.file_size,
+            listed_at: listing.catalogue,
             listing,
             followed: None,
             paused_ms: 0,

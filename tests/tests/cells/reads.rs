@@ -198,6 +198,25 @@ async fn next_leader_does_not_wait_for_leases_that_have_ended() {
     }
 }
 
+/// A child leaves the leader when its parent is back, and writes would then wait for its lease.
+#[tokio::test(flavor = "multi_thread")]
+async fn child_that_follows_the_leader_takes_no_lease() {
+    let mut cells = start(&["ENAM"], "global").await;
+    cells.replicas[0].kill();
+    let parent = cells.replicas[0].url();
+    cells.add_replica("APAC", 0, &["--parent", &parent]).await;
+    let (child, api) = (&cells.replicas[1], cells.replicas[1].api());
+    wait::soon("the child has its copy", async || {
+        let read = api.query("shop", SELECT).bookmark("first-unconstrained");
+        is_local(&read.ok().await).then_some(())
+    })
+    .await;
+    let began = Instant::now();
+    while began.elapsed() < 2 * LEASE_MARGIN {
+        assert_eq!(sees(child, "first").await, [false; 2]);
+    }
+}
+
 /// The replica raises the lease's minimum by that header.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_read_of_a_binding_names_its_state() {

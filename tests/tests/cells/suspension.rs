@@ -135,6 +135,34 @@ async fn suspension_holds_at_all_nodes_through_a_move_and_an_undeletion_and_ends
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_suspension_that_began_while_a_replica_was_down_ends_there_too() {
+    let mut service = Service::start(&[("ENAM", 1)]).await;
+    let parent = service.cells.replicas[0].url();
+    let on_demand = ["--copies", "asked", "--parent", &parent];
+    service.cells.add_replica("OC", 0, &on_demand).await;
+    let project = Project::new(&service.cells.voters[0][0]);
+    let (root, tenant) = (service.root.clone(), service.tenant.clone());
+    let run = async |line| project.ok(line, &["--token", &root]).await;
+    let replica = service.cells.replicas.last_mut().unwrap();
+    wait::soon("the replica has a copy", async || {
+        ask(replica, &tenant, READ, Value::Null).await;
+        let status = ask(replica, &root, "GET /tidemark/v1/status", Value::Null).await;
+        status.text.contains(r#""name":"t-1""#).then_some(())
+    })
+    .await;
+    replica.kill();
+    run("db edit t-1 --access none").await;
+    replica.start();
+    assert_eq!(write(&service.cells.voters[0][0], &root).await.status, 200);
+    holds(&service, &tenant, [403, 403], "suspended").await;
+    run("db edit t-1 --access full").await;
+    holds(&service, &tenant, [200, 200], "").await;
+    let replica = service.cells.replicas.last_mut().unwrap();
+    replica.kill_and_restart().await;
+    holds(&service, &tenant, [200, 200], "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retries_in_the_platform_api_take_effect_once() {
     let service = Service::start(&[("ENAM", 1)]).await;
     let (replica, root) = (&service.cells.replicas[0], &service.root);

@@ -242,6 +242,54 @@ async fn open_transaction_obeys_only_its_own_token_and_its_renewal() {
     }
 }
 
+/// The write may overtake the change of the catalogue on the stream, or be applied first.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_resumes_shows_no_later_row_to_a_token_that_was_shut_out() {
+    let secured = Secured::start().await;
+    let (leader, node) = (secured.cluster.primary.api(), &secured.cluster.replicas[0]);
+    let replica = node.api();
+    for round in 0..8 {
+        let (id, is_revoked) = (format!("token-{round}"), round % 2 == 0);
+        let bearer = format!("Bearer {}", secured.token(None, &id, &[(Read, "pay")]));
+        let read = async |bookmark: &str| {
+            let headers = [("authorization", &*bearer), ("x-d1-bookmark", bookmark)];
+            let body = json!({ "sql": "SELECT v FROM t" }).to_string();
+            let path = Api::path("pay/query");
+            let sent = replica.send(Method::POST, &path, &headers, body).await;
+            sent.expect("the node answers")
+        };
+        let set_access = async |access: &str| {
+            let body = json!({ "access": access }).to_string();
+            send(&leader, Method::PATCH, ROOT, &Api::path("pay"), body).await
+        };
+        set_access("full").await;
+        let first = sql(&leader, "pay", "UPDATE t SET v = v + 1").await;
+        wait::soon("the replica answers", async || {
+            (read(&first.bookmark().to_string()).await.status == 200).then_some(())
+        })
+        .await;
+        node.freeze();
+        let shut_out = match is_revoked {
+            true => {
+                post(
+                    &leader,
+                    ROOT,
+                    "/tidemark/v1/tokens/revoked",
+                    &json!({ "id": id }),
+                )
+                .await
+            }
+            false => set_access("none").await,
+        };
+        assert_eq!(shut_out.status, 200, "{}", shut_out.text);
+        let later = sql(&leader, "pay", "UPDATE t SET v = v + 1").await;
+        let later = later.bookmark().to_string();
+        let (reply, ()) = tokio::join!(read(&later), async { node.thaw() });
+        let status = if is_revoked { 401 } else { 403 };
+        assert_eq!(reply.status, status, "{id}: {}", reply.text);
+    }
+}
+
 /// The reads reach the replica before the revocation and the suspension do, and wait there for a later write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_waits_gets_no_row_from_after_its_token_was_shut_out() {
@@ -298,7 +346,6 @@ async fn a_read_that_waits_gets_no_row_from_after_its_token_was_shut_out() {
                 .status,
             200
         );
-        tokio::time::sleep(delay / 2).await;
         let later = sql(&leader, "pay", "UPDATE t SET v = v + 1")
             .await
             .bookmark()

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use tidemark_protocol::node::ReplicaStatus;
+use tidemark_protocol::node::Revocations;
 use tidemark_protocol::{NodeId, PageNo, Region, Term};
 use tidemark_replication::stream::lease::{HolderMessage, LeaseMessage, Minimum, Update};
-use tidemark_replication::stream::{Pages, PagesBuilder, ReplicaMessage, SourceMessage};
+use tidemark_replication::stream::{
+    Pages, PagesBuilder, ReplicaMessage, Restricted, SourceMessage,
+};
 
 use crate::values::{database, golden, page, position, transaction};
 
@@ -126,6 +129,22 @@ pub(crate) fn source_messages() -> Vec<(&'static str, SourceMessage)> {
         ("image-end", SourceMessage::ImageEnd { database }),
         ("dropped", SourceMessage::Dropped { database }),
         ("not-yet", SourceMessage::NotYet { database }),
+        (
+            "revoked",
+            SourceMessage::Revoked {
+                tokens: Revocations::new([("a".into(), None), ("b".into(), Some(7))].into()),
+            },
+        ),
+        (
+            "restricted",
+            SourceMessage::Restricted {
+                database,
+                restricted: Restricted {
+                    catalogue: position(),
+                    restrictions: serde_json::from_str(r#"{"access":"none"}"#).unwrap(),
+                },
+            },
+        ),
         ("heartbeat", SourceMessage::Heartbeat { stamp: 77, term }),
         ("current", SourceMessage::Current { stamp: 77, term }),
         (
