@@ -164,6 +164,9 @@ pub use tidemark_protocol::node::{
 };
 pub use tidemark_protocol::pattern::MatchedDatabase;
 pub use tidemark_protocol::placement::{CellId, MoveReport, MoveState, MoveStatus};
+pub use tidemark_protocol::revert::{
+    OnConflict, RevertConflict, RevertCounts, RevertPreview, RevertRequest, Reverted, RevertedTable,
+};
 pub use tidemark_protocol::usage::{DatabaseUsage, Usage, UsageOfDay};
 pub use tidemark_protocol::{
     Bookmark, Delivered, FailureKind, Moment, MomentError, OnMiss, Reads, RequestId, ShortBookmark,

@@ -8,6 +8,7 @@ use tidemark_protocol::history_search::{
     ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
+use tidemark_protocol::revert::{RevertPreview, RevertRequest, Reverted};
 use tidemark_protocol::{Bookmark, Moment};
 
 use crate::admin::{explain_missing_route, is_missing_route};
@@ -228,6 +229,47 @@ impl Client {
         let route = format!("restore_if?{}&if_bookmark={newest}", parameter(to.into()));
         let restored = self.restore(name_or_uuid, &route).await;
         restored.map_err(|it| explain_missing_route(it, "0.3.0", "restore under a condition"))
+    }
+
+    /// Reports what a revert would do, and its conflicts. It changes nothing, but other writes wait while the revert is tried.
+    pub async fn preview_revert(
+        &self,
+        name_or_uuid: &str,
+        request: &RevertRequest,
+    ) -> Result<RevertPreview, Error> {
+        self.send_revert(name_or_uuid, "revert_preview", Effect::None, request)
+            .await
+    }
+
+    /// Undoes what some transactions did to rows, as one more write, and keeps the later ones. It fails if it would change nothing.
+    /// The client's deadline does not apply: the call waits while the leader makes progress.
+    pub async fn revert(
+        &self,
+        name_or_uuid: &str,
+        request: &RevertRequest,
+    ) -> Result<Reverted, Error> {
+        self.send_revert(name_or_uuid, "revert", Effect::Possible, request)
+            .await
+    }
+
+    async fn send_revert<T: serde::de::DeserializeOwned>(
+        &self,
+        database: &str,
+        route: &str,
+        effect: Effect,
+        request: &RevertRequest,
+    ) -> Result<T, Error> {
+        let call = Call {
+            method: Method::POST,
+            effect,
+            deadline: LONG_WORK_MAX,
+            body: Some(serde_json::to_vec(request).expect("plain data").into()),
+            ..self.history_call(database, route)?
+        };
+        let reply = self.call(&call).await;
+        reply
+            .map_err(|it| explain_missing_route(it, "0.5.0", "revert a transaction"))?
+            .result()
     }
 
     async fn restore(&self, database: &str, route: &str) -> Result<Restored, Error> {

@@ -47,6 +47,7 @@ mod reads;
 pub mod regions;
 pub mod render;
 mod retry;
+pub mod revert;
 mod rights;
 pub mod sql;
 mod string_conversions;

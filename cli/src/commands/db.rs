@@ -11,6 +11,7 @@ mod history;
 mod moves;
 mod reads;
 mod restore;
+pub(crate) mod revert;
 pub(crate) mod slow_queries;
 
 use std::fmt::Display;
@@ -25,7 +26,7 @@ use tidemark_client::{
 use tidemark_protocol::node::SizeLimit;
 
 pub(crate) use self::display::{INDEX_DIFFERS, preview_text, row_cells};
-pub(crate) use self::history::{gaps_text, history_text, lacks_table};
+pub(crate) use self::history::{gaps_text, history_text, lacks_table, other_tables};
 use super::sizes;
 use crate::access::NodeArgs;
 use crate::output::named;
@@ -106,6 +107,8 @@ enum Command {
     SlowQueries(slow_queries::Args),
     /// Bring a database back to a past state
     Restore(restore::Args),
+    /// Undo one transaction, or a range, and keep the later ones
+    Revert(revert::Args),
 }
 
 #[derive(clap::Args, Debug)]
@@ -182,6 +185,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Diff(args) => databases.diff(args).await,
         Command::SlowQueries(args) => databases.slow_queries(args).await,
         Command::Restore(args) => databases.restore(args).await,
+        Command::Revert(args) => databases.revert(args).await,
     }
 }
 

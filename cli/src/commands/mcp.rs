@@ -46,7 +46,8 @@ pub(crate) struct Args {
 /// Answers requests until the input ends.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client(args.deadline)?;
-    let tools = &Tools::new(client, args.allow_writes, OwnBranches::read(&args.nodes)?);
+    let branches = OwnBranches::read(&args.nodes)?;
+    let tools = &Tools::new(client, args.nodes, args.allow_writes, branches);
     let cancelled = &broadcast::Sender::new(2 * UNANSWERED_MAX);
     let (sender, mut lines) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {

@@ -14,8 +14,10 @@
 import { type Connection, type ConnectionOptions, connection, DEADLINE_MAX_MS } from "./connection.js";
 import { refused, TidemarkError } from "./error.js";
 import type { Miss } from "./failure.js";
+import type { Reverted, RevertOptions, RevertPreview } from "./revert.js";
 import type { Call, Reply } from "./transport.js";
 
+export type * from "./revert.js";
 export type { ConnectionOptions };
 
 /** Nodes accept any name for the account. */
@@ -113,8 +115,12 @@ interface Envelope<T> {
 /** One request to the REST API. */
 interface Operation extends Pick<Call, "method" | "path">, Partial<Pick<Call, "deadline" | "isOpenEnded" | "prefix">> {
   body?: object;
-  /** What the request does, if nodes before 0.3.0 lack its path. */
+  /** What the request does, if earlier nodes lack its path. */
   newFeature?: string;
+  /** The first version that has the path, unless that is 0.3.0. */
+  since?: string;
+  /** It changes nothing, although it is no GET. */
+  onlyReads?: boolean;
 }
 
 /** Returns the object that manages a cluster's databases. Nothing is sent before its first call. */
@@ -220,6 +226,21 @@ export class Admin {
     });
   }
 
+  /** Reports what `revert` would do, and its conflicts. It changes nothing, but other writes wait while it is tried. */
+  async previewRevert(database: string, transaction: string, options: RevertOptions = {}): Promise<RevertPreview> {
+    const operation = { ...reverting(database, "revert_preview", { transaction, ...options }), onlyReads: true };
+    return this.#send(operation, ({ result }: Envelope<RevertPreview>) => result);
+  }
+
+  /**
+   * Undoes what a transaction did to rows, and keeps the later ones. `transaction` is the bookmark that its write returned, or
+   * the short form of that. It fails if it would change nothing.
+   */
+  async revert(database: string, transaction: string, options: RevertOptions = {}): Promise<Reverted> {
+    const operation = reverting(database, "revert", { transaction, ...options });
+    return this.#send(operation, ({ result }: Envelope<Reverted>) => result);
+  }
+
   /** Changes settings. An earlier version answers with success although it ignores them. */
   #edit(database: string, wanted: Settings, prefix = PREFIX): Promise<DatabaseInfo> {
     const path = pathOf(D1_DATABASES, database);
@@ -251,12 +272,18 @@ export class Admin {
   }
 }
 
-function interpret({ method, newFeature }: Operation, miss: Miss): Miss {
+function reverting(database: string, route: string, body: object): Operation {
+  const path = `${pathOf(D1_DATABASES, database)}/time_travel/${route}`;
+  const feature = { newFeature: "revert a transaction", since: "0.5.0" };
+  return { method: "POST", path, body, deadline: DEADLINE_MAX_MS, isOpenEnded: true, ...feature };
+}
+
+function interpret({ method, newFeature, since = "0.3.0", onlyReads }: Operation, miss: Miss): Miss {
   // A question that stays unanswered has still changed nothing.
-  if (method === "GET" && miss.kind === "unknown") return { ...miss, kind: "unavailable" };
+  if ((method === "GET" || onlyReads) && miss.kind === "unknown") return { ...miss, kind: "unavailable" };
   if (newFeature === undefined || miss.reason !== NO_ROUTE) return miss;
   // The status alone would say that a database is missing.
-  const reason = `a node runs a version before 0.3.0, which cannot ${newFeature}: upgrade it`;
+  const reason = `a node runs a version before ${since}, which cannot ${newFeature}: upgrade it`;
   return { kind: "bad_request", reason, wait: 0 };
 }
 

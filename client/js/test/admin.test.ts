@@ -201,3 +201,22 @@ test("reads are set, and a leader that ignores them is reported", async () => {
   const ignored = through(withoutNewSettings).createDatabase(named("not-fresh"), { reads: "fresh" });
   await assert.rejects(ignored, /exists, but without fresh reads.*before 0\.4\.0/);
 });
+
+test("a transaction is reverted, and a later value stays if that is chosen", async () => {
+  const name = await newDatabase("reverted");
+  const db = connect({ url: PRIMARY, database: name }).withSession("first-primary");
+  const run = (sql: string) => db.prepare(sql).run();
+  await run("CREATE TABLE seats (id INTEGER PRIMARY KEY, price); INSERT INTO seats VALUES (1, 10), (2, 20)");
+  await run("UPDATE seats SET price = 0");
+  const mistake = db.getBookmark() ?? assert.fail("a write has a bookmark");
+  await run("UPDATE seats SET price = 25 WHERE id = 2");
+
+  const preview = await admin.previewRevert(name, mistake);
+  const found = preview.tables.map((it) => [it.name, it.updated, it.conflicts.length]);
+  assert.deepEqual([preview.later_transactions, found], [1, [["seats", 1, 1]]]);
+  assert.match((await failure(admin.revert(name, mistake))).message, /conflicts in 1 of the rows/);
+  const { rows, bookmark } = await admin.revert(name, mistake, { conflicts: "keep" });
+  assert.deepEqual([rows?.updated, rows?.kept], [1, 1]);
+  const after = connect({ url: REPLICA, database: name }).withSession(bookmark);
+  assert.deepEqual(await after.prepare("SELECT price FROM seats ORDER BY id").raw(), [[10], [25]]);
+});

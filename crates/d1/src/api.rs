@@ -22,7 +22,7 @@ use crate::admin::{
     status, usage,
 };
 use crate::call::{Variables, admit};
-use crate::time_travel::{compare, search};
+use crate::time_travel::{compare, revert, search};
 use crate::transfer::{download, export, import, upload};
 use crate::transfer_state::Transfers;
 use crate::{
@@ -107,6 +107,8 @@ fn entries() -> Vec<Entry<D1Gateway>> {
         get databases!("/{database}/time_travel/search") => search::search, TimeTravel;
         get databases!("/{database}/time_travel/compare") => compare::compare, TimeTravel;
         post databases!("/{database}/time_travel/restore_if") => time_travel::restore_if, TimeTravel;
+        post databases!("/{database}/time_travel/revert") => revert::revert, TimeTravel;
+        post databases!("/{database}/time_travel/revert_preview") => revert::preview, TimeTravel;
         post databases!("/{database}/undelete") => time_travel::undelete, Create;
         post databases!("/{database}/branch") => time_travel::branch, TimeTravel;
         post databases!("/{database}/move") => moves::start, Edit;

@@ -3,6 +3,7 @@
 
 pub(crate) mod compare;
 mod memory;
+pub(crate) mod revert;
 pub(crate) mod search;
 
 use axum::body::Body;

@@ -208,6 +208,11 @@ impl Owner {
         pending.or(self.applied_position)
     }
 
+    /// Returns the transactions that were executed here and are not yet applied, oldest first.
+    pub fn pending(&self) -> Result<Vec<Transaction>, EngineError> {
+        Ok(self.lock()?.pending().iter().cloned().collect())
+    }
+
     /// Sets the check that may refuse each later transaction before its record is built.
     pub fn set_admission(&mut self, admission: Arc<dyn Admission>) {
         self.admission = Some(admission);

@@ -277,6 +277,13 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "turn foreign keys off"))
     }
 
+    /// Keeps triggers from firing. The connection must be closed afterwards.
+    pub(crate) fn disable_triggers(&mut self) -> Result<(), EngineError> {
+        self.cached.clear();
+        let disabled = self.connection.disable_triggers();
+        disabled.map_err(|code| engine_error(&self.connection, code, "turn triggers off"))
+    }
+
     /// Forgets the last transaction's savepoints, purpose and dropped tables. Call this when a transaction has begun.
     pub(crate) fn forget_last_transaction(&mut self) {
         (self.has_savepoints, self.purpose) = (false, Purpose::default());

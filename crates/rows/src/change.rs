@@ -103,6 +103,8 @@ pub struct Row<'a> {
     pub values: &'a [ValueRef<'a>],
     /// Set if the rowid identifies the row: the table has no primary key, or this row's primary key contains a NULL.
     pub rowid: Option<i64>,
+    /// The rowid, whether or not it identifies the row. It means nothing in a table without rowids.
+    pub stored_rowid: i64,
 }
 
 impl<'a> Row<'a> {

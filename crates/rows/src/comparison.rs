@@ -1,7 +1,8 @@
 //! Finds the rows and schema objects that differ between two states. The first is called `then` and the second `now`.
 //!
 //! Tables are matched by name only, and compared on the columns that both states have. Rows are matched by primary key if both
-//! states have the same one, and otherwise by rowid. Rows that have neither in both states are matched by all their values.
+//! states have the same one, and otherwise by rowid. Rows that have neither in both states are matched by all their values. So are
+//! those of a table whose rowids turn out to be renumbered, as an import does.
 //!
 //! Usually only the interior pages of `now` and the differing leaves are read. If an overflow page differs but its leaf does
 //! not, all leaves of `now` are scanned to find that leaf.
@@ -130,6 +131,18 @@ pub(crate) fn compare_pages(
             [Some(now), Some(then)] if shared.has_key => {
                 let walk = pair.keeps_rows.then_some(&walk);
                 report_rows(now, then, walk, KEY_BYTES_MAX, &mut |it| note(reversed(it)))?;
+                let by_rowid = difference.counts;
+                if sql.is_some()
+                    && now.table.layout.key.is_empty()
+                    && by_rowid.updated > 0
+                    && shared.matching.guessed.is_empty()
+                {
+                    let by_values = count_keyless_differences(&states.old, sides, sql)?;
+                    // An update counts twice there. If most of them vanish, equal rows have only moved.
+                    if by_values.total() < by_rowid.updated {
+                        (difference.counts, difference.rows) = (by_values, Vec::new());
+                    }
+                }
             }
             [Some(rows), None] if pair.table.has_rows() => {
                 rows.for_each(|row| note(Change::Create(row)))?;

@@ -95,11 +95,11 @@ impl<'a> Rows<'a> {
         let (table, key) = (self.table, &self.table.layout.key);
         let has_null = key.iter().any(|at| matches!(values[*at], ValueRef::Null));
         let lacks_key = key.is_empty() || has_null && !is_injected(Fault::TakesNullAsKey);
-        let rowid = lacks_key.then_some(rowid);
         Row {
             table,
             values,
-            rowid,
+            rowid: lacks_key.then_some(rowid),
+            stored_rowid: rowid,
         }
     }
 }

@@ -32,6 +32,8 @@ pub struct Options {
     pub key_bytes_max: usize,
     /// Reports suspected renames without verifying them, as release 0.2.0 did. Needed to resume that release's stream cursors.
     pub guesses_renames: bool,
+    /// Reports `sqlite_sequence` too, the table of AUTOINCREMENT's counters.
+    pub shows_sequence: bool,
 }
 
 impl Default for Options {
@@ -41,6 +43,7 @@ impl Default for Options {
             rows_only: false,
             key_bytes_max: KEY_BYTES_MAX,
             guesses_renames: false,
+            shows_sequence: false,
         }
     }
 }
@@ -239,7 +242,8 @@ fn read_schema(
                 .iter()
                 .any(|name| name.eq_ignore_ascii_case(&table.name))
         };
-        (!is_internal || is_injected(Fault::ShowsInternalTables))
+        let is_shown = options.shows_sequence && table.name == "sqlite_sequence";
+        (!is_internal || is_shown || is_injected(Fault::ShowsInternalTables))
             && options.tables.as_ref().is_none_or(has_name)
     };
     Schema::new(pager, &objects, is_wanted, known, layouts)

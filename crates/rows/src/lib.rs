@@ -53,6 +53,8 @@ pub use comparison::{Detail, Queryable, compare};
 pub use counter::Counter;
 pub use decoder::{Decoder, Options};
 pub use error::Error;
+pub use listing::literal;
 pub use pages::{LONG_RECORD_BYTES, Pages};
+pub use record::is_identical;
 pub use schema::{Layouts, layout_bytes};
 pub use schema_rows::{SchemaRow, schema_rows};

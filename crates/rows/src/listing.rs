@@ -89,7 +89,8 @@ fn values(row: Row<'_>, is_wanted: impl Fn(usize) -> bool) -> Vec<(String, Strin
         .collect()
 }
 
-fn literal(value: ValueRef<'_>) -> String {
+/// Writes a value as an SQL literal. One that is too long is cut, and followed by `…`.
+pub fn literal(value: ValueRef<'_>) -> String {
     let (shown, rest) = match value {
         ValueRef::Text(text) if text.len() > VALUE_BYTES_MAX => {
             let begins_character = |at: &usize| text[*at] & 0xc0 != 0x80;

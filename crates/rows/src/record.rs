@@ -83,7 +83,7 @@ fn decode_value<'a>(serial_type: u64, body: &mut &'a [u8]) -> Option<ValueRef<'a
 }
 
 /// Like `==`, but -0.0 differs from 0.0.
-pub(crate) fn is_identical(one: ValueRef<'_>, other: ValueRef<'_>) -> bool {
+pub fn is_identical(one: ValueRef<'_>, other: ValueRef<'_>) -> bool {
     match (one, other) {
         (ValueRef::Real(one), ValueRef::Real(other)) => one.to_bits() == other.to_bits(),
         _ => one == other,

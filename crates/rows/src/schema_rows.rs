@@ -11,7 +11,14 @@ use crate::schema::{SCHEMA_ROOT, schema_table};
 /// A row of `sqlite_schema`.
 #[derive(Debug)]
 pub struct SchemaRow<'a> {
+    pub kind: &'a [u8],
     pub name: &'a [u8],
+    /// The name of the table to which it belongs.
+    pub table: &'a [u8],
+    /// Its definition. The index of a constraint has an empty one.
+    pub sql: &'a [u8],
+    /// Its rowid, and its root page or else 0. A rename keeps both.
+    pub place: (i64, i64),
     /// Whether it is a table, which may be a virtual one.
     pub is_table: bool,
     pub is_virtual_table: bool,
@@ -33,15 +40,31 @@ pub fn schema_rows(pages: &dyn Pages, visit: &mut dyn FnMut(&SchemaRow<'_>)) -> 
             let cell = node.cell(index)?;
             let record = &cell.record(&pager)?.bytes;
             let values = decode(&layout, cell.rowid, record, usize::MAX);
-            let Some(&[ValueRef::Text(kind), ValueRef::Text(name), _, root, _]) = values.as_deref()
+            let Some(&[ValueRef::Text(kind), ValueRef::Text(name), table, root, sql]) =
+                values.as_deref()
             else {
                 return Err(corrupt(page, "a record cannot be read"));
             };
-            let is_stored = matches!(root, ValueRef::Integer(1..));
+            let root = if let ValueRef::Integer(root) = root {
+                root
+            } else {
+                0
+            };
+            let [table, sql] = [table, sql].map(|it| {
+                if let ValueRef::Text(text) = it {
+                    text
+                } else {
+                    &[]
+                }
+            });
             visit(&SchemaRow {
+                kind,
                 name,
+                table,
+                sql,
+                place: (cell.rowid, root),
                 is_table: kind == b"table",
-                is_virtual_table: !is_stored && kind != b"view" && kind != b"trigger",
+                is_virtual_table: root < 1 && kind != b"view" && kind != b"trigger",
                 record,
             });
         }

@@ -22,6 +22,7 @@ mod interactive;
 mod query;
 mod restore;
 mod retries;
+mod revert;
 mod start;
 mod template;
 mod undelete;

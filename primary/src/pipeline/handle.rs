@@ -13,6 +13,7 @@ use tidemark_engine::{Database, EngineError, Opened, SqlFile};
 use tidemark_history::PastPages;
 use tidemark_host::budget::Permit;
 use tidemark_host::{Deadline, DiskPath, PostError, Strand, eager, poll_until};
+use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
@@ -20,6 +21,7 @@ use tidemark_protocol::{
     Bookmark, BookmarkKey, Call, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind,
     LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq, Term, Transaction,
 };
+use tidemark_revert::{Report, Revert};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -34,6 +36,7 @@ use super::spans::Spans;
 use super::writer::{PendingWrite, Waiter, Writer};
 use crate::failures::{damaged, shut_down, unknown};
 use crate::metrics::Stage;
+use crate::stall_timeout::{at_most, step_deadline};
 
 /// Extra wait beyond a running write's deadline, so that SQLite has time to abort it and report a definite failure.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
@@ -272,6 +275,23 @@ impl DatabaseHandle {
         let restore =
             move |writer: &mut Writer, write| writer.restore(&past, if_newest, answer, write);
         self.submit(call, term, deadline, restore).await
+    }
+
+    /// Finishes a revert, or fails with the reason why it could not be prepared. A retry gets its first answer in either case.
+    pub(crate) async fn revert(
+        &self,
+        prepared: Result<Revert, Failure>,
+        decide: impl Fn(&Report) -> Result<Option<Vec<u8>>, Failure> + Send + 'static,
+        call: Call,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let running = step_deadline(deadline);
+        let revert = move |writer: &mut Writer, write| {
+            writer.revert(prepared, decide, call.rights, running, write);
+        };
+        let committed = at_most(deadline, 2 * DEADLINE_MAX);
+        self.submit(Some(call), term, committed, revert).await
     }
 
     /// Writes the first transaction of a branch, unless it has one.

@@ -47,3 +47,4 @@ pub(crate) use self::disk_space::{DatabaseAdmission, DiskAccounting, room_of};
 pub(crate) use self::handle::{DatabaseHandle, ShortWal, WriteResult};
 pub(crate) use self::highest_proposed::HighestProposed;
 pub(crate) use self::interactive::{StepOutcome, StepRunner};
+pub(crate) use self::writer::EMPTY_RESULTS;

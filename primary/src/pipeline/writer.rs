@@ -249,7 +249,7 @@ impl Writer {
             .tip()
             .filter(|tip| Some(*tip) != self.owner.position());
         match (failure.kind, tip) {
-            (FailureKind::Sql | FailureKind::TooLarge, Some(up_to)) => {
+            (FailureKind::Sql | FailureKind::TooLarge | FailureKind::BadRequest, Some(up_to)) => {
                 self.in_flight.push_back(InFlight {
                     up_to,
                     proposed: false,

@@ -120,6 +120,14 @@ impl Primary {
                     move |leader| async move { leader.restore(id, to, if_newest, call).await },
                 )
             }
+            Operation::Revert(id, revert) => {
+                at_leader(move |leader| async move { leader.revert(id, revert, call).await })
+            }
+            Operation::PreviewRevert(id, revert) => {
+                at_leader(
+                    move |leader| async move { leader.preview_revert(id, revert, call).await },
+                )
+            }
             Operation::Undelete(id, name) => {
                 change(move |leader| async move { leader.undelete(id, name, call).await })
             }

@@ -16,6 +16,7 @@ use crate::id::DatabaseId;
 use crate::pattern::NamePattern;
 use crate::placement::MoveAction;
 use crate::reads::Reads;
+use crate::revert::RevertRequest;
 use crate::rights::Right;
 use crate::template::FromTemplate;
 
@@ -62,6 +63,10 @@ pub enum Operation {
     /// Brings a database back to a past state, by one more transaction. With a bookmark, it fails unless that is still the newest
     /// state. Returns `Restored`.
     Restore(DatabaseId, Moment, Option<Bookmark>),
+    /// Undoes what some transactions did to rows, by one more transaction. Returns `Reverted`.
+    Revert(DatabaseId, RevertRequest),
+    /// Tries a revert, and changes nothing. Returns the `RevertPreview`.
+    PreviewRevert(DatabaseId, RevertRequest),
     /// Creates a deleted database again, with its last state and a new UUID, under this name or else its former one. Returns
     /// its `DatabaseInfo`.
     Undelete(DatabaseId, Option<String>),
@@ -173,6 +178,9 @@ impl Operation {
             Self::Compare(id, other, _) => (Read, Both(*id, *other), PastRows("comparing two states"), None),
             // A restore changes rows and schema.
             Self::Restore(id, ..) => (Schema, Database(*id), PastRows("a restore"), Some("restore")),
+            Self::Revert(id, _) => (Schema, Database(*id), PastRows("a revert"), Some("revert")),
+            // The preview holds the writer, as the revert does.
+            Self::PreviewRevert(id, _) => (Schema, Database(*id), PastRows("the preview of a revert"), None),
             Self::Undelete(id, name) => {
                 let target = name.as_ref().map_or(Database(*id), |name| Renamed(*id, name));
                 (Administer, target, Pages("an undeletion"), Some("undelete"))
@@ -204,6 +212,7 @@ impl Operation {
                 | Self::BookmarkAt(..)
                 | Self::History(..)
                 | Self::Preview(..)
+                | Self::PreviewRevert(..)
                 | Self::Compare(..)
                 | Self::Match(..)
                 | Self::FindErasure(_)

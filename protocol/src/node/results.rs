@@ -13,6 +13,7 @@ use crate::erasure::{Erasure, Remains};
 use crate::index_advice::IndexAdvice;
 use crate::pattern::MatchedDatabase;
 use crate::placement::MoveStatus;
+use crate::revert::{RevertPreview, Reverted};
 
 /// The result of an [`Operation`](super::Operation). It converts from and to the type that the operation names.
 #[derive(Debug, derive_more::From, derive_more::TryInto)]
@@ -55,6 +56,10 @@ pub enum OperationResult {
     Replicas(DatabaseReplicas),
     /// The result of a restore.
     Restored(Restored),
+    /// What a revert would do.
+    RevertPreview(RevertPreview),
+    /// The result of a revert.
+    Reverted(Reverted),
     /// The result of verifying a checksum.
     Verification(Verification),
 }

@@ -77,7 +77,7 @@ pub fn check(bytes: &[u8]) {
         rows_only: bytes.len() % 2 == 1,
         key_bytes_max: 200,
         guesses_renames: bytes.len() % 4 >= 2,
-        tables: None,
+        ..Options::default()
     };
     let mut decoder =
         Decoder::open(first, Arc::new(layout), options.clone()).expect("a sound state");

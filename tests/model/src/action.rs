@@ -52,6 +52,8 @@ crate::listed! {
         Restore,
         /// A restore that happens only if a given state is still the newest.
         RestoreIf,
+        /// Makes a mistake and a later write, and reverts the mistake.
+        Revert,
         Create,
         /// Creates a database from a template.
         Copy,
@@ -100,6 +102,7 @@ pub fn action_of(operation: &Operation) -> Action {
         Operation::Compare(..) => Action::Compare,
         Operation::Restore(_, _, None) => Action::Restore,
         Operation::Restore(_, _, Some(_)) => Action::RestoreIf,
+        Operation::Revert(..) | Operation::PreviewRevert(..) => Action::Revert,
         Operation::Undelete(..) => Action::Undelete,
         Operation::Branch(..) => Action::Branch,
         Operation::Match(..) => Action::List,

@@ -7,6 +7,7 @@ mod past;
 mod reads;
 mod rebuilds;
 mod requests;
+mod reverts;
 mod streams;
 mod transactions;
 mod writes;
@@ -262,6 +263,7 @@ impl<'a> Client<'a> {
             Action::Replicas => Box::pin(self.replicas(database)),
             Action::ForgetReplica => Box::pin(self.forget_replica()),
             Action::SuggestIndexes => Box::pin(self.suggest_indexes(database)),
+            Action::Revert => Box::pin(self.revert(database)),
             Action::Revoke => Box::pin(self.revoke(database)),
         }
     }

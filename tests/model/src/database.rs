@@ -54,6 +54,8 @@ pub(crate) enum Work {
     Call(&'static str, u64),
     /// A restore to the first state. If there is a second, that must still be the newest.
     Restore(Rc<State>, Option<Rc<State>>),
+    /// A revert of the transaction that has made this state, and statements that have the same effect.
+    Revert(Rc<State>, Vec<String>),
 }
 
 /// A transaction whose outcome is known.
@@ -217,6 +219,7 @@ impl Database {
                     session.image(),
                 )
             }
+            Work::Revert(_, same) => (same.clone(), transact(&session, same), session.image()),
             Work::Call(name, argument) => {
                 let statements = definition(&session, name, *argument);
                 let expected = transact(&session, &statements);
@@ -315,6 +318,7 @@ impl fmt::Display for Work {
                 write!(f, "`{}`", Vec::from_iter(all).join("; ").replace('\n', " "))
             }
             Self::Call(name, argument) => write!(f, "the call {name}({argument})"),
+            Self::Revert(made, _) => write!(f, "the revert of transaction {}", made.seq()),
             Self::Restore(past, None) => write!(f, "the restore to state {}", past.seq()),
             Self::Restore(past, Some(seen)) => write!(
                 f,

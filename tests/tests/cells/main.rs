@@ -17,6 +17,7 @@ mod past;
 mod project;
 mod reads;
 mod retries;
+mod revert;
 mod rollouts;
 mod routing;
 mod rules;

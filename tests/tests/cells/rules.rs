@@ -59,7 +59,9 @@ impl Rule {
             Self::Suspension if needs == "link" => Some("a link was authorized when it was made"),
             Self::Suspension if needs == "any" => Some("it shows no content"),
             Self::Suspension => column.exception("suspension"),
-            Self::SizeLimit if kind == Restore => Some("a restore may pass the limit"),
+            Self::SizeLimit if kind == Restore => {
+                Some("a restore may pass the limit, and `revert.rs` tries a revert")
+            }
             Self::SizeLimit => unless(&[Sql], "it makes no database larger"),
             Self::DeleteProtection => unless(&[Delete], "it deletes no database"),
             Self::DropProtection => {
@@ -290,6 +292,10 @@ async fn read_only_requests_neither_commit_nor_create_nor_hand_over() {
         let found = (has_run, ran.text.contains("read-only"));
         assert_eq!(found, (!is_refused, is_refused), "{}", ran.text);
     }
+    let unclear = ["false", "ture"].map(|value| (READ_ONLY[0].0, value));
+    let unclear = [headers[0], unclear[0], unclear[1]];
+    let unclear = run("d0", &Value::Null, &[WRITE], &unclear).await;
+    assert_eq!(unclear.status, 400, "{}", unclear.text);
     let missing = run("d0-new", &Value::Null, &[READ], &headers).await;
     assert!(missing.text.contains("read-only"), "{}", missing.text);
     assert_eq!(subject.state().await, before);

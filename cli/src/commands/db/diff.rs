@@ -114,7 +114,7 @@ fn details_text(difference: &ObjectDifference, lists_rows: bool) -> Option<Strin
     (!lines.is_empty()).then(|| format!("\n{}", all.join("\n")))
 }
 
-fn row_text(RowDifference { key, before, after }: &RowDifference) -> String {
+pub(super) fn row_text(RowDifference { key, before, after }: &RowDifference) -> String {
     let assignment = |(column, value): &(String, String)| format!("{column} = {value}");
     let (sign, values) = match (before, after) {
         (Some(before), Some(after)) => {

@@ -13,6 +13,8 @@ use crate::terminal::{escape_line, note};
 
 /// A transaction shows at most this many changes of the schema, and as many tables.
 const LINES_MAX: usize = 8;
+/// The most transactions of a search for one table whose other tables are looked up, each by a request.
+const LOOKED_UP_MAX: usize = 20;
 
 #[derive(clap::Args, Debug)]
 #[group(skip)]
@@ -63,6 +65,9 @@ impl Databases {
                 info.name
             );
         }
+        for line in other_tables(&self.client, &info.uuid, &found, &search).await {
+            note!("{line}");
+        }
         if let Some(gaps) = gaps_text(&found.gaps) {
             note!("{gaps}");
         }
@@ -72,6 +77,10 @@ impl Databases {
                 "db", "diff", &info.name, "--from", "BEFORE", "--to", "AFTER", "--rows", "10",
             ]);
             note!("to see a transaction's rows: {diff}");
+            note!(
+                "to undo it alone: {}",
+                line(&["db", "revert", &info.name, "AFTER"])
+            );
             note!(
                 "to undo it and all later ones: {}",
                 line(&["db", "restore", &info.name, "--to", "BEFORE"])
@@ -112,6 +121,47 @@ pub(crate) async fn lacks_table(client: &Client, uuid: &str, search: &HistorySea
         .database(uuid)
         .prepare("SELECT 1 FROM sqlite_schema WHERE name = ? COLLATE NOCASE");
     matches!(query.bind(table.as_str()).first::<i64>().await, Ok(None))
+}
+
+/// Says what the transactions that a search for one table has found did to other tables.
+pub(crate) async fn other_tables(
+    client: &Client,
+    uuid: &str,
+    found: &SearchResult,
+    search: &HistorySearch,
+) -> Vec<String> {
+    let (Some(table), mut lines) = (&search.table, Vec::new()) else {
+        return Vec::new();
+    };
+    let mut is_complete = found.transactions.len() <= LOOKED_UP_MAX;
+    for FoundTransaction { entry, .. } in found.transactions.iter().take(LOOKED_UP_MAX) {
+        let one = HistorySearch {
+            until: Some(Moment::Bookmark(entry.bookmark)),
+            limit: 1,
+            ..HistorySearch::default()
+        };
+        let whole = client.search_history(uuid, &one).await;
+        let tables = whole
+            .ok()
+            .and_then(|it| it.transactions.into_iter().next()?.tables);
+        is_complete &= tables.is_some();
+        let others = tables
+            .iter()
+            .flatten()
+            .filter(|it| !it.name.eq_ignore_ascii_case(table));
+        let others = first_lines(others.map(rows_text)).join("; ");
+        if !others.is_empty() {
+            lines.push(format!(
+                "{} also changed other tables: {others}",
+                short(entry.bookmark)
+            ));
+        }
+    }
+    lines.extend((!is_complete).then(|| {
+        "not all were checked for changes of other tables, which a list of all tables shows"
+            .to_owned()
+    }));
+    lines
 }
 
 /// Names the transactions that a search could not examine, if there are any.

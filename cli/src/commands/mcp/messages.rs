@@ -148,7 +148,12 @@ mod tests {
         tidemark_net::install_crypto_provider();
         // No message here reaches a tool, so nothing is sent to this address.
         let client = tidemark_client::Client::builder("http://127.0.0.1:1");
-        let tools = Tools::new(client.build().unwrap(), Vec::new(), Default::default());
+        let tools = Tools::new(
+            client.build().unwrap(),
+            Default::default(),
+            Vec::new(),
+            Default::default(),
+        );
         let cancelled = Sender::new(1);
         let old = r#"{"id":1,"method":"ping","params":{"_meta":{"io.modelcontextprotocol/protocolVersion":"1999"}}}"#;
         for (line, code) in [

@@ -369,10 +369,23 @@ impl Connection {
 
     /// Turns foreign keys on or off, also inside of a transaction.
     pub(crate) fn enforce_foreign_keys(&self, enforced: bool) -> Result<(), Code> {
-        let (option, enforced) = (c::SQLITE_DBCONFIG_ENABLE_FKEY, c_int::from(enforced));
-        // SAFETY: the connection is open, and the option takes these two arguments.
+        self.switch(c::SQLITE_DBCONFIG_ENABLE_FKEY, enforced)
+    }
+
+    /// Keeps all stored triggers from firing, for as long as the connection lasts.
+    pub(crate) fn disable_triggers(&self) -> Result<(), Code> {
+        self.switch(c::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+    }
+
+    fn switch(&self, option: c_int, is_on: bool) -> Result<(), Code> {
+        // SAFETY: the connection is open, and both options take these two arguments.
         Code::check(unsafe {
-            c::sqlite3_db_config(self.raw, option, enforced, ptr::null_mut::<c_int>())
+            c::sqlite3_db_config(
+                self.raw,
+                option,
+                c_int::from(is_on),
+                ptr::null_mut::<c_int>(),
+            )
         })
     }
 

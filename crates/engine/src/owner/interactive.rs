@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
 use super::{Owner, is_too_large, release_savepoints};
@@ -46,6 +47,23 @@ impl Owner {
             pages: self.tip.page_count(),
         });
         Ok(())
+    }
+
+    /// Runs `work` in an interactive transaction in which no trigger fires, and which may be as large as an import. The transaction
+    /// is rolled back unless `work` commits it.
+    pub fn without_triggers<R>(
+        &mut self,
+        control: &Control,
+        work: impl FnOnce(&mut Self) -> Result<R, ExecuteError>,
+    ) -> Result<R, ExecuteError> {
+        self.begin(control)?;
+        self.lock()?.bound(RECORD_BYTES_MAX);
+        let disabled = self.sql.disable_triggers().map_err(ExecuteError::from);
+        let done = disabled.and_then(|()| work(self));
+        let ended = self.roll_back_open();
+        self.sql.mark_outdated();
+        ended?;
+        done
     }
 
     /// Whether an interactive transaction is open.
@@ -116,6 +134,16 @@ impl Owner {
         stamp: &Stamp,
         control: &Control,
     ) -> Result<Option<Transaction>, ExecuteError> {
+        self.commit_with_answer(stamp, control, &[])
+    }
+
+    /// Like [`Owner::commit_transaction`], and records the answer for retries.
+    pub fn commit_with_answer(
+        &mut self,
+        stamp: &Stamp,
+        control: &Control,
+        answer: &[u8],
+    ) -> Result<Option<Transaction>, ExecuteError> {
         let Interactive { base, .. } = self.check_interactive()?;
         let checked = self.sql.check_drops_at_commit(control);
         if let Err(error) = checked.and_then(|()| self.sql.commit(0)) {
@@ -123,7 +151,7 @@ impl Owner {
         }
         self.interactive = None;
         let sealed = self.end_transaction(Ok(()), control)?;
-        self.admit_and_record(base, sealed, stamp, &[])
+        self.admit_and_record(base, sealed, stamp, answer)
     }
 
     /// Undoes the open transaction, if there is one.

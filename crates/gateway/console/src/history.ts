@@ -11,6 +11,7 @@ import { counted } from "./format.js";
 import { momentParam, shortBookmark } from "./moment.js";
 import { onPage } from "./navigation.js";
 import { refresh, saw } from "./query.js";
+import { showRevert } from "./revert.js";
 import { drawTimeline, loadTimeline } from "./timeline.js";
 
 /** This is what `GET …/time_travel/preview` says of a table, an index, a view or a trigger. */
@@ -61,6 +62,7 @@ function open(): void {
   for (const id of ["moment-notice", "branch-notice"]) say($(id), "");
   say($("branch-title"), "Branch from the present state");
   showUndo();
+  showRevert();
   if (name && at) void compare(name, at);
 }
 
@@ -168,10 +170,10 @@ picker.addEventListener("input", () => {
   moment.value = picker.value.replace("T", " ");
 });
 $("restore").addEventListener("click", () =>
-  askToRestore(chosen, "This reverts every later write, in all tables. You can undo the restore."),
+  askToRestore(chosen, "This undoes every later write, in all tables. You can undo the restore."),
 );
 $("undo").addEventListener("click", () =>
-  askToRestore(sessionStorage.getItem(undoKey()), "This reverts the last restore, and every write since then."),
+  askToRestore(sessionStorage.getItem(undoKey()), "This undoes the last restore, and every write since then."),
 );
 $("branch").addEventListener("submit", (event) => {
   event.preventDefault();

@@ -109,7 +109,11 @@ function item(entry: Entry): HTMLElement {
   const tablesFirst = [...schema].sort((a, b) => Number(b.type === "table") - Number(a.type === "table"));
   const edits = firstFew(tablesFirst.map(({ change, type, name }) => `${change} ${type} ${name}`));
   const drops = schema.some(({ change }) => change === "dropped");
-  const target = href({ page: "history", database: database(), params: new URLSearchParams({ at }) });
+  const target = href({
+    page: "history",
+    database: database(),
+    params: new URLSearchParams({ at, transaction: bookmark }),
+  });
   const link = el(
     "a",
     { href: target, "aria-current": address().params.get("at") === at && "true" },

@@ -141,6 +141,7 @@ await visit(url, { program, prepare: holding(owner) }, async (page) => {
   await look(page, "revert");
   await page.click("#revert-do");
   await confirm(page);
+  await shows(page, "#revert-tables", "has committed, and left 1 conflict");
   await openTable(page, "t");
   await rowIs(page, 1, 1, 10);
   await rowIs(page, 2, 2, 25);

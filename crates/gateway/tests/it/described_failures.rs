@@ -300,6 +300,7 @@ fn body(operation: &Operation, kind: FailureKind) -> String {
         Some("cursor" | "batch") => {
             r#"{"batch":{"steps":[{"stmt":{"sql":"SELECT 1"}}]}}"#.to_owned()
         }
+        Some("revert" | "revert_preview") => r#"{"transaction":"1.1"}"#.to_owned(),
         Some("move") => r#"{"cell":1}"#.to_owned(),
         Some("remains") => {
             let database = json!({ "name": "shop", "uuid": DATABASE });

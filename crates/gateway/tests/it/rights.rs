@@ -46,11 +46,12 @@ const REPLICATION: &str = r#"{"read_replication":{"mode":"auto"}}"#;
 const FILE: &str = r#"{"action":"init","etag":"0123456789abcdef0123456789abcdef"}"#;
 const RESTORE_IF: &str =
     "./{database}/time_travel/restore_if?timestamp=1793491200&if_bookmark={bookmark}";
+const REVERT: &str = r#"{"transaction":"1.1"}"#;
 const FROM_TEMPLATE: &str = r#"{"name":"shop-2","template":"shop"}"#;
 const DATABASES: &str = "/client/v4/accounts/{account}/d1/database";
 
 /// Every operation of the OpenAPI description, with a valid body. A path that begins with a dot is relative to [`DATABASES`].
-const TABLE: [(&str, &str, &str, Needs); 93] = [
+const TABLE: [(&str, &str, &str, Needs); 95] = [
     ("GET", ".", "", Token),
     ("POST", ".", r#"{"name":"shop-2"}"#, ADMINISTER),
     ("GET", "./{database}", "", READ),
@@ -81,6 +82,13 @@ const TABLE: [(&str, &str, &str, Needs); 93] = [
         READ,
     ),
     ("POST", RESTORE_IF, "", SCHEMA),
+    ("POST", "./{database}/time_travel/revert", REVERT, SCHEMA),
+    (
+        "POST",
+        "./{database}/time_travel/revert_preview",
+        REVERT,
+        SCHEMA,
+    ),
     ("GET", "./{database}/time_travel/history", "", READ),
     ("GET", "./{database}/time_travel/search", "", READ),
     ("GET", "./{database}/time_travel/compare?from=1.1", "", READ),
@@ -460,6 +468,7 @@ async fn token_without_history_opens_the_present_and_no_past_state() {
     };
     let of_the_past = [
         "/restore",
+        "/revert",
         "/preview",
         "/history",
         "/search",

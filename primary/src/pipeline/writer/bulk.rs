@@ -1,4 +1,4 @@
-//! Executes writes that have no statements in memory: an import, a restore, and the first transaction of a branch.
+//! Executes writes that have no statements in memory: an import, a restore, a revert, and the first transaction of a branch.
 
 use std::time::Duration;
 
@@ -6,7 +6,9 @@ use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp};
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
-use tidemark_protocol::{Position, Rights, Seq};
+use tidemark_protocol::{Failure, Position, Rights, Seq, Transaction};
+use tidemark_replication::After;
+use tidemark_revert::{Report, Revert};
 
 use super::{Execution, PendingWrite, Writer};
 
@@ -53,6 +55,56 @@ impl Writer {
             };
             Ok((rendered, transaction))
         });
+    }
+
+    /// Finishes a revert. `decide` returns the answer with which it commits, or `None` for a preview.
+    pub(crate) fn revert(
+        &mut self,
+        prepared: Result<Revert, Failure>,
+        decide: impl Fn(&Report) -> Result<Option<Vec<u8>>, Failure>,
+        rights: Rights,
+        deadline: Deadline,
+        write: PendingWrite,
+    ) {
+        self.execute_bulk(write, deadline.limit, |writer, stamp| {
+            let revert = prepared.map_err(ExecuteError::Refused)?;
+            let tail = writer.transactions_after(revert.position())?;
+            let control = Control::until(deadline.expires.into_std());
+            let transaction =
+                revert.finish(&tail, &mut writer.owner, (rights, &stamp, &control), decide)?;
+            let rendered = Rendered {
+                results: transaction
+                    .as_ref()
+                    .map(Transaction::answer)
+                    .unwrap_or_default(),
+                ..Rendered::default()
+            };
+            Ok((rendered, transaction))
+        });
+    }
+
+    /// Returns the transactions that lead from a recent state to the tip.
+    fn transactions_after(&self, state: Position) -> Result<Vec<Transaction>, ExecuteError> {
+        let mut all = match self
+            .context
+            .feed
+            .after(self.database.id(), state, usize::MAX)
+        {
+            After::Transactions(committed) => committed,
+            After::UpToDate | After::Gap => Vec::new(),
+        };
+        let end = |all: &[Transaction]| all.last().map_or(state, |it| it.header().next);
+        for pending in self.owner.pending()? {
+            if pending.header().base == end(&all) {
+                all.push(pending);
+            }
+        }
+        match self.owner.tip() == Some(end(&all)) {
+            true => Ok(all),
+            false => Err(ExecuteError::Refused(Failure::unavailable(
+                "nothing was reverted, because the database was written too fast to follow: try again",
+            ))),
+        }
     }
 
     /// Writes the first transaction of a branch, unless it has one.

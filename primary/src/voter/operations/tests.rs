@@ -15,6 +15,7 @@ use tidemark_protocol::embedded::PullTarget;
 use tidemark_protocol::erasure::{Erasure, NamedDatabase};
 use tidemark_protocol::interactive::{Action, Mode, Step};
 use tidemark_protocol::node::{CreateDatabase, EditDatabase, HistoryQuery, RevokedToken};
+use tidemark_protocol::revert::RevertRequest;
 use tidemark_protocol::template::FromTemplate;
 use tidemark_protocol::{
     CellId, FailureKind, Lists, LocalId, Moment, ReadContract, RequestId, Right, Rights, Sql, Term,
@@ -32,6 +33,8 @@ use crate::testing::{
 enum Kind {
     Changes,
     Reads,
+    /// It runs on the writer, but changes nothing.
+    Tries,
     /// It fails, because a cluster of one cell cannot do it.
     Fails,
     /// It sends its output while it runs.
@@ -60,6 +63,8 @@ struct Cell {
     orders: LocalId,
     /// The state of `orders` before its one row.
     past: Moment,
+    /// The transaction that inserted that row.
+    insert: String,
     /// The databases to delete, to undelete and to erase.
     others: [DatabaseId; 3],
     uploads: TempDir,
@@ -73,7 +78,7 @@ impl Cell {
         let handle = database(&primary).await;
         let term = serving_after(&primary, Term(0)).await;
         let past = Moment::Short(write(&handle, TABLE, term).await.unwrap().into());
-        write(&handle, INSERT, term).await.unwrap();
+        let inserted = write(&handle, INSERT, term).await.unwrap();
         let mut others = Vec::new();
         for name in ["deleted", "undeleted", "erased"] {
             others.push(database_in(&primary, name, None).await.uuid());
@@ -83,6 +88,7 @@ impl Cell {
             primary,
             orders: handle.id(),
             past,
+            insert: format!("{}.{}", inserted.epoch, inserted.seq),
             others: others.try_into().unwrap(),
             uploads,
             _directory: directory,
@@ -107,6 +113,7 @@ impl Cell {
         let output = || -> DumpOutput { Box::new(|_| true) };
         let history = HistoryQuery { until: None, schema_only: false, limit: 10 };
         let compare = CompareQuery { from: Some(past), ..CompareQuery::default() };
+        let revert = RevertRequest { transaction: self.insert.clone(), ..RevertRequest::default() };
         table! {
             Create(..) => Changes, Create(create);
             CreateFrom(..) => Changes, CreateFrom(FromTemplate::on_first_use("orders", "copy", 0).unwrap());
@@ -127,6 +134,8 @@ impl Cell {
             History(..) => Reads, History(id, history);
             Preview(..) => Reads, Preview(id, past);
             Compare(..) => Reads, Compare(id, id, compare);
+            PreviewRevert(..) => Tries, PreviewRevert(id, revert.clone());
+            Revert(..) => Changes, Revert(id, revert);
             Restore(..) => Changes, Restore(id, past, None);
             Undelete(..) => Changes, Undelete(undeleted, None);
             Branch(..) => Changes, Branch(id, None, "branch".to_owned());
@@ -259,7 +268,7 @@ async fn no_operation_is_answered_in_a_lost_term() {
             Kind::Reads | Kind::Fails => {
                 assert_eq!(released, Err(LeaderError::NotLeading), "{name}")
             }
-            Kind::Changes => {
+            Kind::Changes | Kind::Tries => {
                 let failure = Failure::from(released.expect_err(name));
                 assert!(failure.kind.retryable(), "{name}: {failure}");
             }

@@ -180,6 +180,15 @@ impl ApiRequest {
             .parameter("if_bookmark", newest)
     }
 
+    pub(crate) fn revert(
+        database: &str,
+        route: &str,
+        transaction: tidemark_protocol::Bookmark,
+    ) -> Self {
+        let body = json!({ "transaction": transaction });
+        Self::post_to(database, &format!("time_travel/{route}"), body)
+    }
+
     pub fn restore_to_time(database: &str, time_ms: u64) -> Self {
         Self::post(
             format!("{DATABASES}/{database}/time_travel/restore?timestamp={time_ms}"),

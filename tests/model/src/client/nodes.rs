@@ -1,5 +1,6 @@
 //! The operator's questions to nodes, and the revocation of tokens.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use hyper::Method;
@@ -137,7 +138,7 @@ impl Client<'_> {
     }
 
     /// Uses a new token, and revokes it.
-    pub(super) async fn revoke(&self, database: &Database) -> Result<(), Violation> {
+    pub(super) async fn revoke(&self, database: &Rc<Database>) -> Result<(), Violation> {
         let id = self.random.request_id().to_string().replace('-', "");
         let token = tenant(&id);
         self.requests_before_fault.set(1 + self.random.below(2));
@@ -150,6 +151,7 @@ impl Client<'_> {
             !answer.is_err_and(|it| it.kind == FailureKind::Unauthenticated),
             "a valid token is refused"
         );
+        let faults = self.run.faults.get();
         self.demand(&ApiRequest::post(REVOKED.to_owned(), json!({ "id": id })))
             .await?;
         // Other voters may learn of a revocation a little later, but no voter may forget one.
@@ -166,7 +168,45 @@ impl Client<'_> {
             let answer = self.settle(None, async |url| self.send(url, &write).await);
             ensure!(answer.await?.result.is_err(), "a revoked token writes");
         }
-        self.revoked.borrow_mut().push((id, token));
+        self.revoked.borrow_mut().push((id, token.clone()));
+        self.read_after_revocation(database, &token, faults).await
+    }
+
+    /// Writes, and checks that no node shows that write to a revoked token. `faults` were counted before the revocation.
+    async fn read_after_revocation(
+        &self,
+        database: &Rc<Database>,
+        token: &str,
+        faults: u64,
+    ) -> Result<(), Violation> {
+        let (cluster, read) = (
+            self.run.cluster,
+            ApiRequest::query(&database.uuid, "SELECT 1"),
+        );
+        // A revocation reaches other cells only later.
+        if cluster.has_old_nodes() || cluster.nodes().iter().any(|it| it.cell() > Some(0)) {
+            return Ok(());
+        }
+        let newest = async || {
+            let answer = self.ask(&read.clone().linearizable()).await?.result?;
+            answer.bookmark()
+        };
+        let before = newest().await?;
+        self.write(database).await?;
+        let after = newest().await?;
+        let read = read.token(token).bookmark(&after.to_string());
+        for node in cluster.nodes() {
+            let answer = self.send(&node.url, &read).await;
+            let seen = answer.ok().and_then(|it| it.bookmark().ok());
+            // A node that crashes may keep the write, and lose the revocation until it has caught up.
+            ensure!(
+                seen.is_none_or(|it| before.claimed().reached(&it.claimed()))
+                    || self.run.faults.get() != faults,
+                "{} shows a revoked token a later state of {}",
+                node.name,
+                database.name
+            );
+        }
         Ok(())
     }
 

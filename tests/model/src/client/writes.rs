@@ -76,7 +76,7 @@ impl<'a> Client<'a> {
                 statements.pop();
                 self.maybe_try_again(database, statements).await
             }
-            Work::Sql(..) | Work::Call(..) | Work::Restore(..) => Ok(()),
+            Work::Sql(..) | Work::Call(..) | Work::Restore(..) | Work::Revert(..) => Ok(()),
         }
     }
 
@@ -362,6 +362,10 @@ impl<'a> Client<'a> {
                     ApiRequest::restore_if(address, &past, &seen).token(OWNER),
                 )
             }
+            (Work::Revert(made, _), _) => (
+                "the owner".to_owned(),
+                ApiRequest::revert(address, "revert", made.bookmark).token(OWNER),
+            ),
             (Work::Restore(past, None), _) => (
                 "the owner".to_owned(),
                 ApiRequest::restore(address, &past.bookmark.to_string()).token(OWNER),
@@ -382,6 +386,10 @@ impl<'a> Client<'a> {
             self.learn_cell(database, &answer);
             match (work, way) {
                 (Work::Restore(..), _) => restored(&answer),
+                (Work::Revert(..), _) => {
+                    let made = bookmark_in(&answer.json["result"]["bookmark"]);
+                    Ok((Reply::without_rows(made.map_err(ApiError::Strange)?), true))
+                }
                 (_, Way::By(entrance)) => Ok((entrance.reply(&answer)?, true)),
                 (_, Way::Import | Way::Own) => Ok((
                     Reply::new(&answer, rows(&answer.json).map(|it| vec![it]))?,
@@ -409,7 +417,7 @@ impl<'a> Client<'a> {
             {
                 (Reply::failed(refusal.text), false)
             }
-            Err(refusal) if matches!(work, Work::Restore(..)) => {
+            Err(refusal) if matches!(work, Work::Restore(..) | Work::Revert(..)) => {
                 self.check_gap(refusal)?;
                 return Ok((None, was_in_doubt));
             }

@@ -86,6 +86,9 @@ await ok("difference", { database: branch }, "Objects that differ: 0.");
 const [mistake] = data(await ok("history", { database, kind: "delete", min_rows: 10 }, "newest first: 1."));
 await ok("query", { database, sql: "SELECT count(*) FROM orders", at: mistake.before }, "[499]");
 await refused("restore", { database, to: mistake.before }, "--allow-writes shop");
+await ok("slow_queries", { database, order: "runs", limit: 100 }, "FROM orders");
+const tried = await ok("revert", { database, transaction: mistake.after }, "nothing was changed");
+await refused("revert", { database, transaction: mistake.after, previewed: tried.match(/previewed: (\S+)/)[1] }, "--allow-writes shop");
 const copy = { at: mistake.before, select: "SELECT * FROM orders", write: "INSERT INTO orders VALUES (?, ?, ?) ON CONFLICT DO NOTHING" };
 await refused("copy_rows", { database, ...copy }, "--allow-writes shop");
 await ok("copy_rows", { database: branch, from_database: database, ...copy }, "ran for 499 rows", '"inserted":199');
@@ -242,6 +245,9 @@ const careful = { ...trial, database: "books-agent-b", write: "UPDATE sums SET t
 assert.deepEqual(overwritten(await first.ok("copy_rows", careful, "in the parent: 2.", "in their tables: 0.")), []);
 assert.deepEqual(overwritten(await first.ok("copy_rows", { ...back, database: "books" }, "it overwrote: 4.", "in their tables: 2.")), lost);
 await first.ok("copy_rows", { ...back, database: "books", from_database: "books-agent-a" }, "could not be checked");
+const undo = { database: "books", transaction: "1.2" };
+const previewed = (await first.ok("revert", undo, "nothing was changed", "would change: 1.")).match(/previewed: (\S+)/)[1];
+await first.ok("revert", { ...undo, previewed }, "deleted 1 row");
 await first.client.close();
 
 // After a restart the branches are still the agent's, but neither their names nor another token make a database its own.

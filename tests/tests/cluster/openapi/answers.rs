@@ -283,6 +283,13 @@ async fn travels(walk: &mut Walk, node: &Node) {
         .expect("a bookmark");
     let path = format!("{travel}/restore_if?bookmark={bookmark}&if_bookmark={newest}");
     walk.ask(node, Method::POST, &path, &[], "").await;
+    let sql = json!({ "sql": "CREATE TABLE mistaken AS SELECT 1 AS a" });
+    let mistake = walk.post(node, &format!("{D}/shop/query"), sql).await;
+    for route in ["revert_preview", "revert"] {
+        let body = json!({ "transaction": mistake.bookmark() });
+        let reverted = walk.post(node, &format!("{travel}/{route}"), body).await;
+        assert_eq!(reverted.status, 200, "{}", reverted.text);
+    }
     let branch = json!({ "name": "branch", "bookmark": bookmark });
     let branch = walk.post(node, &format!("{D}/shop/branch"), branch).await;
     assert_eq!(branch.json["result"]["name"], "branch", "{}", branch.text);

@@ -147,11 +147,16 @@ impl Replay {
                 }
             }
         }
+        self.resume().await.map(|()| true)
+    }
+
+    /// Makes the state readable again, until the next [`Replay::release`].
+    pub async fn resume(&mut self) -> Result<(), Failure> {
         if !self.store.first.resume().await {
             let at = self.first_position.unwrap_or(self.position);
             self.store.first = self.past.state(self.database, at).await?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Applies the next transaction. Returns `None` when [`Replay::load`] is needed. It blocks.

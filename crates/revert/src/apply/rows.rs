@@ -1,0 +1,385 @@
+//! Reverts the rows of one table, in an order in which they do not get into each other's way.
+//!
+//! 1. The inserted rows are deleted, and the updated ones go back.
+//! 2. Updates may swap unique values. So the rows whose update has broken a unique index are all deleted, and inserted again.
+//! 3. The deleted rows come back. They keep their rowids, and those whose rowid is taken come last.
+
+use std::collections::HashMap;
+
+use tidemark_engine::ExecuteError;
+use tidemark_host::budget::WorkingMemory;
+use tidemark_protocol::ValueRef;
+use tidemark_protocol::difference::RowDifference;
+use tidemark_protocol::dump::quoted;
+use tidemark_protocol::revert::{RevertConflict, RevertedTable};
+use tidemark_rows::literal;
+
+use crate::decision::{Action, Assignments, Conflict, decide};
+use crate::foreign_keys::ForeignKeys;
+use crate::plan::{Entry, Plan, TablePlan, Version};
+use crate::session::{Result, Session, Sql, rowid_of};
+use crate::values;
+
+/// How many rows of each kind of change, and how many conflicts, are shown for a table.
+const EXAMPLES_MAX: u64 = 5;
+/// The memory of an entry in a list or a hash table, besides its bytes.
+const ENTRY_BYTES: usize = 96;
+
+pub(super) struct TablePass<'p, 'o> {
+    plan: &'p Plan,
+    table: &'p TablePlan,
+    session: &'p mut Session<'o>,
+    keys: &'p mut ForeignKeys,
+    obstacles: &'p mut HashMap<usize, String>,
+    memory: WorkingMemory,
+    /// How many of the equal rows that were inserted since are accounted for.
+    returned: HashMap<u128, u64>,
+    /// The entries of step 2, each with its row as it is and as it will be.
+    swapped: Vec<(usize, [Vec<u8>; 2])>,
+    /// The entries that need a new rowid.
+    displaced: Vec<usize>,
+    report: RevertedTable,
+}
+
+impl<'p, 'o> TablePass<'p, 'o> {
+    pub(super) fn new(
+        plan: &'p Plan,
+        table: &'p TablePlan,
+        session: &'p mut Session<'o>,
+        keys: &'p mut ForeignKeys,
+        obstacles: &'p mut HashMap<usize, String>,
+        memory: WorkingMemory,
+    ) -> Self {
+        let name = table.now.name.clone();
+        Self {
+            plan,
+            table,
+            session,
+            keys,
+            obstacles,
+            memory,
+            returned: HashMap::new(),
+            swapped: Vec::new(),
+            displaced: Vec::new(),
+            report: RevertedTable {
+                name,
+                ..RevertedTable::default()
+            },
+        }
+    }
+
+    pub(super) fn run(mut self) -> Result<RevertedTable> {
+        self.revert_all(|it| it.before.is_none())?;
+        self.revert_all(|it| it.before.is_some() && it.after.is_some())?;
+        self.swap()?;
+        self.revert_all(|it| it.after.is_none())?;
+        for offset in std::mem::take(&mut self.displaced) {
+            self.revert(offset, false)?;
+        }
+        Ok(self.report)
+    }
+
+    fn revert_all(&mut self, is_due: fn(&Entry<'_>) -> bool) -> Result<()> {
+        let (plan, table) = (self.plan, self.table);
+        let mut due = table
+            .entries
+            .iter()
+            .filter(|it| is_due(&plan.entry(table, **it)));
+        due.try_for_each(|offset| self.revert(*offset, true))
+    }
+
+    fn revert(&mut self, offset: usize, keeps_rowid: bool) -> Result<()> {
+        let (table, entry) = (self.table, &self.plan.entry(self.table, offset));
+        let key = &key_of(table, entry);
+        // Another row that has taken the rowid of a deleted one is not in the way.
+        let is_anonymous = entry.lacks_key && !table.is_virtual();
+        let found = match is_anonymous && entry.after.is_none() {
+            true => None,
+            false => self.session.find(&table.now, key)?,
+        };
+        let present = found.as_deref().map(Version::read);
+        let has_returned =
+            is_anonymous && entry.after.is_none() && self.take_return(entry, keeps_rowid);
+        let mut decision = decide(
+            (table, entry),
+            present.as_ref(),
+            has_returned,
+            self.plan.conflicts,
+        );
+        if let Some(before) = entry.before.as_ref().filter(|_| decision.is_key_taken) {
+            let old = Vec::from_iter(
+                table
+                    .writable()
+                    .map(|(then, now)| (now, before.values[then])),
+            );
+            self.keys
+                .note_taken(&table.now, &self.merged(None, &old), None)?;
+        }
+        if let Some(action) = &decision.action {
+            let obstacle = match self.write((offset, entry), action, present.as_ref(), keeps_rowid)
+            {
+                Err(ExecuteError::Sql(error))
+                    if error.code == "SQLITE_CONSTRAINT_ROWID" && keeps_rowid =>
+                {
+                    self.displaced.push(offset);
+                    return self.reserve(0);
+                }
+                Err(ExecuteError::Sql(error)) if error.code.starts_with("SQLITE_CONSTRAINT") => {
+                    Some(error.message)
+                }
+                written => written?,
+            };
+            match obstacle {
+                Some(reason) => {
+                    if let Action::Insert(old) | Action::Update(old) = action
+                        && reason.contains("UNIQUE")
+                    {
+                        let (old, kept) = (
+                            self.merged(present.as_ref(), old),
+                            present.as_ref().map(|it| &*it.values),
+                        );
+                        self.keys.note_taken(&table.now, &old, kept)?;
+                    }
+                    decision.conflict = Some(Conflict {
+                        reason,
+                        is_overwritten: false,
+                    })
+                }
+                None => self.count(key, action, present.as_ref()),
+            }
+        }
+        if let Some(Conflict {
+            reason,
+            is_overwritten,
+        }) = decision.conflict
+        {
+            let counts = &mut self.report.counts;
+            *(if is_overwritten {
+                &mut counts.overwritten
+            } else {
+                &mut counts.kept
+            }) += 1;
+            if counts.kept + counts.overwritten <= EXAMPLES_MAX {
+                self.report.conflicts.push(RevertConflict {
+                    key: condition(key),
+                    reason,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a row equal to this deleted one was inserted since. Each such row stands for one deleted row.
+    fn take_return(&mut self, entry: &Entry<'_>, is_first_try: bool) -> bool {
+        let hash = values::hash(entry.before.iter().flat_map(|it| it.values.iter().copied()));
+        let inserted = self.table.returned.get(&hash).copied().unwrap_or(0);
+        if inserted == 0 || !is_first_try {
+            return false;
+        }
+        let taken = self.returned.entry(hash).or_default();
+        *taken += 1;
+        *taken <= inserted
+    }
+
+    /// Changes a row. Returns the obstacle instead, if an earlier pass has found one.
+    fn write(
+        &mut self,
+        (offset, entry): (usize, &Entry<'_>),
+        action: &Action<'_>,
+        present: Option<&Version<'_>>,
+        keeps_rowid: bool,
+    ) -> Result<Option<String>> {
+        let table = &self.table.now;
+        let (assignments, new) = match action {
+            Action::Delete => (&Vec::new(), None),
+            Action::Update(values) | Action::Insert(values) => {
+                (values, Some(self.merged(present, values)))
+            }
+        };
+        let rows = [present.map(|it| &it.values[..]), new.as_deref()];
+        if let Some(obstacle) = self
+            .obstacles
+            .get(&offset)
+            .cloned()
+            .or_else(|| self.keys.check(table, rows))
+        {
+            return Ok(Some(obstacle));
+        }
+        let old_rowid = entry.before.as_ref().map(|it| it.rowid);
+        let (Some(present), Some(new)) = (present, &new) else {
+            match present {
+                Some(present) => self.session.delete(table, present)?,
+                None => self.insert(assignments, old_rowid.filter(|_| keeps_rowid))?,
+            }
+            return Ok(None);
+        };
+        let update = |how| Sql::new(format!("UPDATE OR {how} {} SET ", quoted(&table.name)));
+        let updated = self.session.run(
+            update("ABORT")
+                .pairs(&self.named(assignments), ", ")
+                .only(table, present),
+        );
+        if matches!(&updated, Err(ExecuteError::Sql(it)) if it.code == "SQLITE_CONSTRAINT_UNIQUE") {
+            let rowid = [ValueRef::Integer(present.rowid)];
+            let rows =
+                [&present.values, new].map(|it| values::encode(rowid.iter().chain(it).copied()));
+            self.reserve(rows[0].len() + rows[1].len())?;
+            self.swapped.push((offset, rows));
+            return Ok(None);
+        }
+        updated?;
+        // A REPLACE has given the row another rowid, and a search index may know it by the old one.
+        if let Some(rowid) = old_rowid.filter(|it| {
+            self.has_hidden_rowid() && entry.after.as_ref().is_some_and(|after| after.rowid != *it)
+        }) {
+            self.session.run(
+                update("IGNORE")
+                    .pairs(&[rowid_of(table, rowid)], "")
+                    .only(table, present),
+            )?;
+        }
+        Ok(None)
+    }
+
+    fn swap(&mut self) -> Result<()> {
+        let (table, swapped) = (&self.table.now, std::mem::take(&mut self.swapped));
+        for (_, [old, _]) in &swapped {
+            self.session.delete(table, &Version::read(old))?;
+        }
+        for (offset, [_, new]) in &swapped {
+            let Version { rowid, values } = Version::read(new);
+            let stored = values
+                .into_iter()
+                .enumerate()
+                .filter(|(at, _)| !table.layout.columns[*at].is_generated);
+            match self.insert(&stored.collect(), Some(rowid)) {
+                Err(ExecuteError::Sql(error)) if error.code.starts_with("SQLITE_CONSTRAINT") => {
+                    self.obstacles.insert(*offset, error.message);
+                }
+                inserted => inserted?,
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, values: &Assignments<'_>, rowid: Option<i64>) -> Result<()> {
+        let (table, mut values) = (&self.table.now, self.named(values));
+        values.extend(
+            rowid
+                .filter(|_| self.has_hidden_rowid())
+                .map(|it| rowid_of(table, it)),
+        );
+        self.session.insert(table, &values)
+    }
+
+    /// Whether the rows have had, and still have, a rowid that is no column.
+    fn has_hidden_rowid(&self) -> bool {
+        let layouts = [&self.table.then.layout, &self.table.now.layout];
+        layouts
+            .iter()
+            .all(|it| !it.is_without_rowid && it.rowid_alias.is_none())
+    }
+
+    fn named<'v>(&self, values: &Assignments<'v>) -> Vec<(&'p str, ValueRef<'v>)> {
+        let columns = &self.table.now.layout.columns;
+        values
+            .iter()
+            .map(|(at, value)| (&*columns[*at].name, *value))
+            .collect()
+    }
+
+    /// Returns all values of a row after a write.
+    fn merged<'v>(
+        &self,
+        present: Option<&Version<'v>>,
+        values: &Assignments<'v>,
+    ) -> Vec<ValueRef<'v>>
+    where
+        'p: 'v,
+    {
+        let defaults = || {
+            self.table
+                .now
+                .layout
+                .columns
+                .iter()
+                .map(|it| it.default.borrowed())
+                .collect()
+        };
+        let mut row: Vec<_> = present.map_or_else(defaults, |it| it.values.clone());
+        values.iter().for_each(|(at, value)| row[*at] = *value);
+        row
+    }
+
+    fn count(
+        &mut self,
+        key: &[(&str, ValueRef<'_>)],
+        action: &Action<'_>,
+        present: Option<&Version<'_>>,
+    ) {
+        let counts = &mut self.report.counts.changed;
+        let (count, new) = match action {
+            Action::Delete => (&mut counts.deleted, None),
+            Action::Update(values) => (&mut counts.updated, Some(values)),
+            Action::Insert(values) => (&mut counts.inserted, Some(values)),
+        };
+        *count += 1;
+        if *count > EXAMPLES_MAX {
+            return;
+        }
+        let is_shown = |at: &usize| new.is_none_or(|new| new.iter().any(|it| it.0 == *at));
+        let old = present.map(|it| {
+            Vec::from_iter(
+                it.values
+                    .iter()
+                    .copied()
+                    .enumerate()
+                    .filter(|(at, _)| is_shown(at)),
+            )
+        });
+        let listed = |values: &Assignments<'_>| {
+            Vec::from_iter(
+                self.named(values)
+                    .into_iter()
+                    .map(|(name, value)| (name.to_owned(), literal(value))),
+            )
+        };
+        let (before, after) = (old.as_ref().map(listed), new.map(listed));
+        self.report.rows.push(RowDifference {
+            key: condition(key),
+            before,
+            after,
+        });
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        self.memory
+            .grow(ENTRY_BYTES + bytes)
+            .map_err(ExecuteError::Refused)
+    }
+}
+
+/// Returns the present names of the columns that identify a row, with its values.
+fn key_of<'v>(table: &'v TablePlan, entry: &Entry<'v>) -> Vec<(&'v str, ValueRef<'v>)> {
+    let row = entry
+        .after
+        .as_ref()
+        .or(entry.before.as_ref())
+        .expect("an entry has a row");
+    if entry.lacks_key {
+        return vec![rowid_of(&table.now, row.rowid)];
+    }
+    let (then, now) = (&table.then.layout, &table.now.layout);
+    Vec::from_iter(
+        (then.key.iter().zip(&now.key))
+            .map(|(then, at)| (&*now.columns[*at].name, row.values[*then])),
+    )
+}
+
+fn condition(key: &[(&str, ValueRef<'_>)]) -> String {
+    Vec::from_iter(
+        key.iter()
+            .map(|(name, value)| format!("{} = {}", quoted(name), literal(*value))),
+    )
+    .join(" AND ")
+}

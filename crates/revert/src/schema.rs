@@ -1,0 +1,95 @@
+//! The objects of a schema, and what their definitions say about each other.
+
+use tidemark_protocol::Failure;
+use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_rows::{Pages, schema_rows};
+
+use crate::states::undecoded;
+
+/// A table, index, view or trigger that has a definition of its own.
+pub(crate) struct Object {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    /// The table to which it belongs.
+    pub(crate) table: String,
+    pub(crate) sql: String,
+    /// See [`tidemark_rows::SchemaRow::place`].
+    pub(crate) place: (i64, i64),
+}
+
+/// A table or a view, with some of its columns. A foreign key without columns means the primary key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reference {
+    pub(crate) table: String,
+    pub(crate) columns: Vec<String>,
+}
+
+impl Object {
+    /// Returns the objects of a state, in the order of their creation.
+    pub(crate) fn all_of(pages: &dyn Pages) -> Result<Vec<Self>, Failure> {
+        let (mut all, text) = (Vec::new(), |it: &[u8]| {
+            String::from_utf8_lossy(it).into_owned()
+        });
+        let read = schema_rows(pages, &mut |row| {
+            if !row.sql.is_empty() && !row.name.starts_with(b"sqlite_") {
+                let [kind, name, table, sql] = [row.kind, row.name, row.table, row.sql].map(text);
+                all.push(Self {
+                    kind,
+                    name,
+                    table,
+                    sql,
+                    place: row.place,
+                });
+            }
+        });
+        read.map(|()| all).map_err(undecoded)
+    }
+
+    /// Returns this table in a schema that only statements other than VACUUM have led to or from. It may have another name there.
+    pub(crate) fn same_table_in<'s>(&self, schema: &'s [Self]) -> Option<&'s Self> {
+        let is_same = |it: &&Self| it.kind == "table" && it.place == self.place;
+        schema.iter().find(is_same).filter(|_| self.kind == "table")
+    }
+
+    /// Returns what its foreign keys refer to.
+    pub(crate) fn parents(&self) -> Vec<Reference> {
+        let words = Vec::from_iter(tokens(&self.sql));
+        let starts = (1..words.len()).filter(|at| words[at - 1].is("references"));
+        let reference = |at: usize| {
+            let has_list = words.get(at + 1).is_some_and(|it| it.is("("));
+            let list = words
+                .iter()
+                .skip(at + 2)
+                .take_while(|it| has_list && !it.is(")"));
+            Reference {
+                table: unquoted(words[at].text).to_ascii_lowercase(),
+                columns: list
+                    .step_by(2)
+                    .map(|it| unquoted(it.text).to_ascii_lowercase())
+                    .collect(),
+            }
+        };
+        starts.map(reference).collect()
+    }
+
+    pub(crate) fn belongs_to(&self, table: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table)
+    }
+
+    /// Whether the definition has this name anywhere.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        tokens(&self.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(name))
+    }
+}
+
+/// Returns the table or view from which a full-text table takes its content, given that table's definition.
+pub(crate) fn external_content(sql: &str) -> Option<String> {
+    let words = tokens(sql).nth(1).filter(|it| it.is("virtual"));
+    let words = Vec::from_iter(words.into_iter().flat_map(|_| tokens(sql)));
+    let option = (words.windows(3)).find(|it| it[0].is("content") && it[1].is("="))?;
+    Some(unquoted(option[2].text).into_owned()).filter(|it| !it.is_empty())
+}
+
+pub(crate) fn is_among(name: &str, names: &[String]) -> bool {
+    names.iter().any(|it| it.eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,123 @@
+//! A revert must not mistake one row, column or table for another that has taken its key or its name.
+
+use serde_json::json;
+
+use super::{PRICES, Shop, start};
+
+const FAMILY: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'one'), (2, 'two');
+    CREATE TABLE log (line);
+    CREATE TABLE c (id INTEGER PRIMARY KEY, p REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE); INSERT INTO c VALUES (1, 1), (2, 2);
+    CREATE TRIGGER logged AFTER INSERT ON c BEGIN INSERT INTO log (line) VALUES (new.id); END";
+const BY_NAME: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY, name); CREATE UNIQUE INDEX names ON p (name); INSERT INTO p VALUES (1, 'a');
+    CREATE TABLE c (name REFERENCES p (name)); INSERT INTO c VALUES ('a')";
+const STRANGER: &str = "DELETE FROM p WHERE id = 2|INSERT INTO p (name) VALUES ('stranger')";
+const DELETE: &str = "DELETE FROM t WHERE id = 1";
+const CLEAR: &str = "UPDATE t SET note = NULL";
+
+/// Each case has the schema, the mistake, the later transactions, and the words of the refusal.
+#[rustfmt::skip]
+const REFUSED: [[&str; 4]; 25] = [
+    [FAMILY, "DELETE FROM c WHERE p = 2", STRANGER, "whose key another row has now"],
+    [FAMILY, "UPDATE c SET p = 1", STRANGER, "whose key another row has now"],
+    [FAMILY, "DROP TABLE c", STRANGER, "whose key another row has now"],
+    [FAMILY, "DROP TABLE c", "ALTER TABLE p RENAME TO q", r#"triggers use "p""#],
+    [FAMILY, "DROP TABLE c", "ALTER TABLE p RENAME id TO k|ALTER TABLE p ADD id", r#"triggers use "p""#],
+    [FAMILY, "DROP TABLE c", "DROP TABLE log", r#"triggers use "log""#],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY)|INSERT INTO p VALUES (1), (2)", "whose key another row has now"],
+    [BY_NAME, "DELETE FROM c", "UPDATE p SET name = 'b'|INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
+    [BY_NAME, "DROP TABLE c", "DROP INDEX names", "foreign key mismatch"],
+    [PRICES, DELETE, "ALTER TABLE t DROP note|ALTER TABLE t ADD note", "cannot be matched"],
+    [FAMILY, "DROP TABLE c", "ALTER TABLE log RENAME line TO text", r#"triggers use "log""#],
+    [FAMILY, "UPDATE p SET id = id - 1", "INSERT INTO c VALUES (9, 1)", "changed primary keys"],
+    [FAMILY, "DELETE FROM c", "UPDATE p SET id = 7 WHERE id = 2|INSERT INTO p VALUES (2, 'new')", "whose key another row has now"],
+    [PRICES, "UPDATE t SET id = id + 100", "DELETE FROM t WHERE id = 102", "changed primary keys"],
+    [PRICES, DELETE, "ALTER TABLE t RENAME note TO old; ALTER TABLE t ADD note", "cannot be matched"],
+    [PRICES, CLEAR, "ALTER TABLE t RENAME note TO old; ALTER TABLE t ADD note", "cannot be matched"],
+    [PRICES, CLEAR, "ALTER TABLE t DROP note; ALTER TABLE t ADD other", "cannot be matched"],
+    [PRICES, DELETE, "ALTER TABLE t DROP price; ALTER TABLE t RENAME note TO price", "cannot be matched"],
+    [PRICES, DELETE, "ALTER TABLE t RENAME note TO z; ALTER TABLE t RENAME price TO note; ALTER TABLE t RENAME z TO price", "cannot be matched"],
+    [PRICES, DELETE, "ALTER TABLE t RENAME TO old; CREATE TABLE t (id INTEGER PRIMARY KEY, price, note)", "its name to another table"],
+    [PRICES, DELETE, "DROP TABLE t; CREATE TABLE u (id INTEGER PRIMARY KEY, name, cost)", "dropped since"],
+    [PRICES, DELETE, "ALTER TABLE t DROP note|ALTER TABLE t ADD note|ALTER TABLE t RENAME note TO n", "cannot be matched"],
+    [FAMILY, "DROP TABLE c", "ALTER TABLE log RENAME line TO old; ALTER TABLE log ADD line", r#"triggers use "log""#],
+    [PRICES, "DROP TABLE t", "CREATE TABLE t (a)", "rename it first"],
+    ["CREATE TABLE t (k TEXT PRIMARY KEY, a, b); INSERT INTO t VALUES ('x', 1, 1)", "UPDATE t SET a = 0", "REPLACE INTO t VALUES ('x', 0, 2)", "another row has its key"],
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_may_be_another_row_column_or_table_is_refused() {
+    let cells = start().await;
+    for (at, [schema, mistake, later, words]) in REFUSED.into_iter().enumerate() {
+        let shop = Shop::new(&cells, &format!("shop-{at}"), schema).await;
+        let mistake = shop.write(mistake).await;
+        for sql in later.split('|') {
+            shop.write(sql).await;
+        }
+        shop.refuses(&mistake, words).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_migration_and_unused_new_keys_do_not_stop_a_revert() {
+    let cells = start().await;
+    let shop = Shop::new(&cells, "migrated", PRICES).await;
+    let mistake = shop.write(CLEAR).await;
+    shop.write("ALTER TABLE t RENAME note TO n; ALTER TABLE t ADD c; CREATE INDEX i ON t (c); CREATE TABLE u (a)").await;
+    shop.revert(&mistake, "stop").await;
+    assert_eq!(shop.rows("SELECT n FROM t").await, "a b c");
+
+    let mistake = shop.write("UPDATE t SET n = NULL").await;
+    shop.write("ALTER TABLE t RENAME n TO m; UPDATE t SET c = 1")
+        .await;
+    shop.revert(&mistake, "stop").await;
+    assert_eq!(shop.rows("SELECT m, c FROM t").await, "a,1 b,1 c,1");
+
+    let shop = Shop::new(&cells, "rekeyed", FAMILY).await;
+    let mistake = shop.write("UPDATE p SET id = id + 100").await;
+    shop.write("INSERT INTO p VALUES (500, 'new')").await;
+    shop.revert(&mistake, "stop").await;
+    assert_eq!(shop.rows("SELECT * FROM p").await, "1,one 2,two 500,new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_that_are_reverted_alone_return_only_to_their_own_parent() {
+    let cells = start().await;
+    let shop = Shop::new(&cells, "shop", FAMILY).await;
+    let mistake = shop.write("DELETE FROM p").await;
+    shop.write("INSERT INTO p VALUES (2, 'stranger')").await;
+    for table in ["p", "c"] {
+        let request =
+            json!({ "transaction": mistake, "tables": [table], "conflicts": "overwrite" });
+        assert_eq!(shop.succeed("revert", request).await["rows"]["kept"], 1);
+    }
+    let rows = shop.rows("SELECT name, c.id FROM p LEFT JOIN c ON c.p = p.id ORDER BY 1");
+    assert_eq!(rows.await, "one,1 stranger,null");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_child_stays_away_with_its_parent_whose_unique_key_is_taken() {
+    let cells = start().await;
+    let shop = Shop::new(&cells, "shop", BY_NAME).await;
+    let mistake = shop.write("DELETE FROM c; DELETE FROM p").await;
+    shop.write("INSERT INTO p VALUES (3, 'a')").await;
+    let request = json!({ "transaction": mistake, "conflicts": "keep" });
+    let preview = shop.succeed("revert_preview", request).await;
+    let child = &preview["tables"][0];
+    assert_eq!([&child["inserted"], &child["kept"]], [0, 1], "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_a_revert_has_brought_back_can_be_overwritten() {
+    let cells = start().await;
+    for (name, schema) in [
+        ("keyed", PRICES),
+        ("keyless", &PRICES.replace("INTEGER PRIMARY KEY", "")),
+    ] {
+        let shop = Shop::new(&cells, name, schema).await;
+        let (first, second) = (shop.write(CLEAR).await, shop.write("DELETE FROM t").await);
+        shop.revert(&second, "stop").await;
+        shop.refuses(&first, "an equal one inserted").await;
+        shop.revert(&first, "overwrite").await;
+        assert_eq!(shop.rows("SELECT note FROM t").await, "a b c");
+    }
+}
