@@ -5,6 +5,7 @@
 //! the lists of points with the source.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tidemark_tests::{Cell, ChangingCell, Layout, Load, Node, Point, Seed, Workload, signal, wait};
@@ -151,22 +152,25 @@ async fn check_run(mut workload: Workload, mut cell: Cell) {
     cell.stop().await;
 }
 
-/// Writes large rows until voter `at` has crashed at the fail point `name`. Whether the writes commit does not matter.
+/// Writes large rows until voter `at` has crashed at the fail point `name`. Whether the writes commit does not matter, but none is
+/// left under way: a follower would send it on after the election, while the nodes are compared.
 async fn dies_of_large_writes(cell: &mut Cell, at: usize, name: &str) {
     let writers: Vec<_> = cell.voters.iter().map(Node::api).collect();
     let sql = format!("INSERT OR REPLACE INTO large VALUES (1, randomblob({LARGE}))");
-    let writing = tokio::spawn(async move {
-        loop {
-            for api in &writers {
-                // Ignore the result: followers forward the write, and a crashed node does not respond.
-                let query = api.query("large", &sql);
-                drop(tokio::time::timeout(PATIENCE, query.send()).await);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+    let has_died = AtomicBool::new(false);
+    let writing = async {
+        for api in (writers.iter().cycle()).take_while(|_| !has_died.load(Ordering::Relaxed)) {
+            // Ignore the result: followers forward the write, and a crashed node does not respond.
+            let query = api.query("large", &sql);
+            drop(tokio::time::timeout(PATIENCE, query.send()).await);
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-    });
-    cell.voters[at].dies_at(name, PATIENCE).await;
-    writing.abort();
+    };
+    let dying = async {
+        cell.voters[at].dies_at(name, PATIENCE).await;
+        has_died.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(writing, dying);
 }
 
 async fn make_large(cell: &Cell) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use reqwest::Method;
-use tidemark_protocol::headers::DELIVERED;
+use tidemark_protocol::headers::SERVED_BY;
 use tidemark_tests::{Api, Cluster, Place, wait};
 
 use super::{exposition, queries};
@@ -70,7 +70,7 @@ async fn let_lease_lapse(cluster: &mut Cluster) {
     assert_eq!(created.expect("the node answers").status, 200);
     wait::soon("the replica reads under a lease", async || {
         let read = holder.api().query("leased", "SELECT 1").send().await.ok()?;
-        (read.header(DELIVERED)?.contains("reads=global")).then_some(())
+        (read.header(SERVED_BY)?.contains("/replica/")).then_some(())
     })
     .await;
     holder.kill();
