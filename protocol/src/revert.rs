@@ -30,12 +30,12 @@ pub struct RevertRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnConflict {
-    /// It changes nothing at all.
+    /// The revert fails, and changes no row.
     #[default]
     Stop,
-    /// It keeps the later values, and reverts all others.
+    /// The revert keeps the later values, and reverts all others.
     Keep,
-    /// It overwrites the later values. A row that would break a constraint still stays as it is.
+    /// The revert overwrites the later values. It leaves a row that would break a constraint, or whose rowid a different row has now.
     Overwrite,
 }
 

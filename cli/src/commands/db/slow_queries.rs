@@ -19,7 +19,7 @@ pub(super) struct Args {
     selection: Selection,
 }
 
-/// Which queries to list.
+/// These options choose and order the queries, for the command and for the agent.
 #[derive(clap::Args, Debug)]
 #[group(skip)]
 pub(crate) struct Selection {
@@ -81,7 +81,7 @@ pub(crate) async fn fetch(
 }
 
 /// Shows the list. Its first lines say which nodes it covers.
-pub(crate) fn text(list: &SlowQueries) -> String {
+fn text(list: &SlowQueries) -> String {
     let nodes = match list.only_connected {
         true => counted(list.nodes.len() as u64, "connected node"),
         false => counted(list.nodes.len() as u64, "node"),
