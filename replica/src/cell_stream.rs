@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidemark_host::DiskPath;
-use tidemark_protocol::node::{RefusedSource, Revocations};
+use tidemark_protocol::node::RefusedSource;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{LocalId, Region, Term};
 use tidemark_replication::stream::Introduction;
@@ -22,6 +22,7 @@ use crate::freshness::FreshnessProbes;
 use crate::lease::ReadLease;
 use crate::metrics::Age;
 use crate::outbox::Outbox;
+use crate::restrictions::RevokedTokens;
 use crate::sources::Sources;
 use crate::stalls::Stalls;
 use crate::term_file::TermFile;
@@ -41,7 +42,7 @@ pub(crate) struct CellStream {
     pub(crate) probes: FreshnessProbes,
     pub(crate) lease: ReadLease,
     /// The revoked tokens that the source has last listed. The catalogue or the settings here may lack some.
-    pub(crate) revoked: Mutex<Revocations>,
+    pub(crate) revoked: RevokedTokens,
     pub(crate) heartbeat: Arc<Age>,
     /// The upstream's handshake, from which a new child replica gets its cluster and cell.
     pub(crate) upstream: OnceLock<Introduction>,
@@ -62,7 +63,7 @@ pub(crate) struct CellStream {
 pub(crate) struct StreamUse(Arc<CellStream>);
 
 impl CellStream {
-    /// Loads the cell's term and cluster files from the data directory `data`.
+    /// Loads the cell's term, cluster and revoked tokens from the data directory `data`.
     pub(crate) fn open(
         data: &DiskPath,
         cell: Option<CellId>,
@@ -78,10 +79,10 @@ impl CellStream {
             holds_catalogue,
             sources,
             cluster_file: ClusterFile::open(&directory)?,
+            revoked: RevokedTokens::open(&directory)?,
             terms: TermFile::open(directory)?,
             probes: FreshnessProbes::default(),
             lease: ReadLease::default(),
-            revoked: Mutex::default(),
             heartbeat: Arc::new(Age::default()),
             upstream: OnceLock::new(),
             uses: watch::Sender::new(0),

@@ -30,7 +30,7 @@ use tidemark_engine::{Control, Database};
 use tidemark_host::budget::Permit;
 use tidemark_host::{DiskPath, Strand};
 use tidemark_protocol::{LocalId, Position, Transaction};
-use tidemark_replication::stream::{Pages, ReplicaMessage, Restricted};
+use tidemark_replication::stream::{Pages, ReplicaMessage};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -43,6 +43,7 @@ use crate::freshness::{Behind, CopyFreshness, FreshnessTracker};
 use crate::metrics::DatabaseMeter;
 use crate::outbox::Outbox;
 use crate::resources::Resources;
+use crate::restrictions::NamedRestrictions;
 
 /// Most transactions applied as one.
 const BATCH_TRANSACTIONS_MAX: usize = 1024;
@@ -68,8 +69,7 @@ pub(crate) struct DatabaseCopy {
     used_at: AtomicU64,
     /// The size in bytes and the number of tables when the files were last closed, if they were ever open.
     measured: Mutex<Option<(u64, u64)>>,
-    /// The restrictions that the source has last named. The box keeps a copy without any small.
-    pub(crate) restricted: Mutex<Option<Box<Restricted>>>,
+    pub(crate) restricted: NamedRestrictions,
 }
 
 /// An open database, held by its `DatabaseCopy` and by every read in flight.
@@ -184,7 +184,7 @@ impl DatabaseCopy {
             }),
             strand,
             measured: Mutex::default(),
-            restricted: Mutex::default(),
+            restricted: NamedRestrictions::default(),
         });
         if let Some(outbox) = outbox {
             copy.send(Command::Connected(Arc::clone(outbox)));

@@ -47,6 +47,7 @@ mod read;
 mod recovery_metrics;
 mod replica;
 mod resources;
+mod restrictions;
 mod sabotage;
 mod scrub;
 mod sources;

@@ -192,7 +192,7 @@ impl ReplicaState {
         }
         let voters = voters_of(&*self.directory.cells()?, cell)?;
         let sources = Sources::of_voters(voters, &self.config.via).map_err(io::Error::other);
-        // Blocking I/O, but only three small files, once for each cell.
+        // Blocking I/O, but only four small files, once for each cell.
         let open = |sources| CellStream::open(&self.config.directory, Some(cell), false, sources);
         let stream = sources.and_then(open);
         let stream = stream
@@ -207,13 +207,13 @@ impl ReplicaState {
 
     /// Whether the source of any stream has listed this token as revoked.
     pub(crate) fn is_revoked_at_a_source(&self, token: &str) -> bool {
-        let lists = |stream: &Arc<CellStream>| stream.revoked.lock().contains_key(token);
+        let lists = |stream: &Arc<CellStream>| stream.revoked.contains(token);
         lists(&self.own) || self.others.lock().values().any(lists)
     }
 
     /// Returns the restrictions that a database's source has named, unless the catalogue or the listing here is as new.
     pub(crate) fn newer_restrictions(&self, copy: &DatabaseCopy) -> Option<Restrictions> {
-        let named = *copy.restricted.lock().as_deref()?;
+        let named = copy.restricted.get()?;
         let known = match copy.stream().holds_catalogue {
             true => *self.catalogue_read_at.borrow(),
             false => self.demand.listed_at(copy.id()),

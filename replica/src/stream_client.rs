@@ -443,13 +443,18 @@ impl StreamClient {
                 self.stream.probes.record_reply(stamp);
             }
             SourceMessage::Voters { voters } => self.stream.sources.set_voters(voters),
-            SourceMessage::Revoked { tokens } => *self.stream.revoked.lock() = tokens,
+            SourceMessage::Revoked { tokens } => {
+                self.stream.revoked.set(tokens, outbox.is_to_parent());
+                let stream = Arc::clone(&self.stream);
+                let stored = self.state.on_disk_thread(move || stream.revoked.store());
+                stored.await.map_err(ConnectionError::Revoked)?;
+            }
             SourceMessage::Restricted {
                 database,
                 restricted,
             } => {
                 if let Some(copy) = self.copy(database) {
-                    *copy.restricted.lock() = Some(Box::new(restricted));
+                    copy.restricted.set(restricted);
                     self.state
                         .demand
                         .compare_restrictions(database, restricted.restrictions);

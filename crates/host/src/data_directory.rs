@@ -43,7 +43,7 @@ pub const BACKUP_ENCRYPTION: &str = "backup-encryption";
 /// refuses a directory with any other file.
 pub fn is_node_file(folder: &str, name: &str) -> bool {
     const OTHERS: &str = "app-keys audit cells cluster joining log.erased log.synced probe rehearsal restored restored-ends \
-        restored-erasures scrub settings term term.copy usage";
+        restored-erasures revoked scrub settings term term.copy usage";
     const OF_HISTORY: &str =
         "copy copy-erased copy-places copy-unproved copy-until ends fetched owner reach";
 

@@ -37,7 +37,13 @@ use crate::{IntegrityReport, Output};
 /// Name of the catalogue.
 pub const CATALOGUE: &str = "catalogue";
 /// The files that a repair may delete because the node recreates them. `log.synced` only helps to find the Raft log's end.
-const RECREATED_FILES: [&str; 3] = ["log.synced", "settings", "listing"];
+const RECREATED_FILES: [&str; 5] = [
+    "log.synced",
+    "settings",
+    "listing",
+    "revoked",
+    "restrictions",
+];
 /// The timeout for another voter to verify all pages of one database.
 const PEER_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long another voter may take to report its status.

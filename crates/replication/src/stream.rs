@@ -193,7 +193,7 @@ pub enum SourceMessage {
 }
 
 /// A database's restrictions. They count at a replica until what it knows of the catalogue has reached `catalogue`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Restricted {
     pub catalogue: Position,
     pub restrictions: Restrictions,

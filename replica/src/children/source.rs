@@ -156,7 +156,7 @@ impl Source for ParentSource {
     fn restrictions(&self, database: LocalId) -> (Revocations, Option<Restricted>) {
         let copy = self.state.copy(database);
         let restricted = copy.and_then(|copy| {
-            let mut named = *copy.restricted.lock().as_deref()?;
+            let mut named = copy.restricted.get()?;
             // No source names the end of a restriction, but the catalogue here shows it.
             if copy.stream().holds_catalogue && self.state.newer_restrictions(&copy).is_none() {
                 named.restrictions = self
@@ -168,7 +168,7 @@ impl Source for ParentSource {
             }
             Some(named)
         });
-        (self.stream.revoked.lock().clone(), restricted)
+        (self.stream.revoked.all(), restricted)
     }
 
     fn follow(

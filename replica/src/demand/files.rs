@@ -1,7 +1,8 @@
 //! The files of copies on demand: `settings` in the data directory, and `listing` beside each copy.
 //!
-//! Both have a magic with a version, JSON, and a CRC. A damaged one counts as none, and is fetched again.
+//! These and the files of [`crate::restrictions`] have a magic with a version, JSON, and a CRC. A damaged one counts as none, and is fetched again.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use serde::de::DeserializeOwned;
@@ -12,13 +13,17 @@ use tidemark_host::data_directory::DATABASES;
 use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::checked_json::{decode, encode};
 use tidemark_protocol::{LocalId, PAGE_SIZE};
+use tidemark_replication::stream::Restricted;
 
+use crate::cell_stream::CELLS;
 use crate::copy::old_pages::MAIN_FILE;
 use crate::copy::set_aside::supersede;
 use crate::state::ReplicaState;
 
 const SETTINGS: &str = "settings";
 const LISTING: &str = "listing";
+pub(crate) const REVOKED: &str = "revoked";
+pub(crate) const RESTRICTIONS: &str = "restrictions";
 const MAGIC: &[u8; 8] = b"TMCPY\0\0\x01";
 /// The extension of a directory that is being removed.
 const DELETED: &str = "deleted";
@@ -40,7 +45,7 @@ pub(super) fn load_settings(data: &DiskPath) -> io::Result<Option<ClusterSetting
 }
 
 pub(super) fn store_settings(data: &DiskPath, settings: &ClusterSettings) -> io::Result<()> {
-    data.join(SETTINGS).replace(&encode(MAGIC, settings))
+    replace(&data.join(SETTINGS), settings)
 }
 
 /// Lists the databases that are on disk but not loaded, with their listings. Cleans up after a crash or `--copies asked`. Blocks.
@@ -80,7 +85,7 @@ pub(super) fn store(state: &ReplicaState, stored: StoredListing) {
         .copy_set
         .queue_file_job([stored.listing.entry.id], move |[directory]| {
             directory.create_dir_all()?;
-            directory.join(LISTING).replace(&encode(MAGIC, &stored))
+            replace(&directory.join(LISTING), &stored)
         });
 }
 
@@ -132,12 +137,14 @@ pub(super) fn size(directory: &DiskPath) -> Option<u64> {
     Some(directory.list().ok()?.into_iter().filter_map(bytes).sum())
 }
 
-/// Checks the `settings` and `listing` files of a stopped replica for damage.
+/// Checks the files of this format in a stopped replica for damage.
 pub(crate) fn inspect(data: &DiskPath) -> Vec<Finding> {
     let copies = data.join(DATABASES).list().unwrap_or_default();
+    let cells = data.join(CELLS).list().unwrap_or_default();
     let paths = copies
         .iter()
-        .map(|copy| copy.join(LISTING))
+        .flat_map(|copy| [copy.join(LISTING), copy.join(RESTRICTIONS)])
+        .chain(cells.iter().chain([data]).map(|it| it.join(REVOKED)))
         .chain([data.join(SETTINGS)]);
     let look = |path: &DiskPath| match path.read() {
         Ok(bytes) if is_stored_file(&bytes) => None,
@@ -155,13 +162,19 @@ pub(crate) fn inspect(data: &DiskPath) -> Vec<Finding> {
         .collect()
 }
 
-/// Whether the bytes are an intact file `settings` or `listing`.
+/// Whether the bytes are an intact file `settings`, `listing`, `revoked` or `restrictions`.
 pub fn is_stored_file(bytes: &[u8]) -> bool {
     decode::<StoredListing>(MAGIC, bytes).is_some()
         || decode::<ClusterSettings>(MAGIC, bytes).is_some()
+        || decode::<Restricted>(MAGIC, bytes).is_some()
+        || decode::<BTreeMap<String, Option<u64>>>(MAGIC, bytes).is_some()
 }
 
-fn load<T: DeserializeOwned>(path: &DiskPath) -> io::Result<Option<T>> {
+pub(crate) fn replace(path: &DiskPath, value: &impl Serialize) -> io::Result<()> {
+    path.replace(&encode(MAGIC, value))
+}
+
+pub(crate) fn load<T: DeserializeOwned>(path: &DiskPath) -> io::Result<Option<T>> {
     let Some(bytes) = if_exists(path.read())? else {
         return Ok(None);
     };

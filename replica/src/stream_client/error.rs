@@ -65,6 +65,8 @@ pub(crate) enum ConnectionError {
     SetAside(#[source] io::Error),
     #[error("writing the term failed")]
     Term(#[source] io::Error),
+    #[error("writing the revoked tokens failed")]
+    Revoked(#[source] io::Error),
 }
 
 impl ConnectionError {
@@ -88,7 +90,7 @@ impl ConnectionError {
             Self::OldTerm { .. } => "term",
             Self::OtherCluster { .. } => "cluster",
             Self::Lacks { .. } => "lacks",
-            Self::Catalogue(_) | Self::SetAside(_) | Self::Term(_) => "storage",
+            Self::Catalogue(_) | Self::SetAside(_) | Self::Term(_) | Self::Revoked(_) => "storage",
         }
     }
 

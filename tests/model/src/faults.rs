@@ -201,7 +201,6 @@ impl<'a> Faults<'a> {
 
     async fn begin(&self, fault: &str, victim: usize) -> bool {
         let (run, node) = (self.run, &self.run.cluster.nodes()[victim]);
-        run.faults.set(run.faults.get() + 1);
         let has_begun = match (fault, node.cell()) {
             (HANDOVER, Some(cell)) => self.hand_over(cell, None).await,
             (HANDOVER, None) => false,

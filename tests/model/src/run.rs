@@ -29,8 +29,6 @@ pub(crate) struct Run<'a> {
     pub(crate) databases: RefCell<Vec<Rc<Database>>>,
     /// The node at which the last fault was aimed. Clients prefer it.
     pub(crate) victim: Cell<Option<usize>>,
-    /// How many faults have begun.
-    pub(crate) faults: Cell<u64>,
     /// Whether all faults have ended for good.
     pub(crate) is_over: Cell<bool>,
 }
@@ -68,7 +66,6 @@ pub async fn run(
         journal: Journal::new(&known),
         databases: RefCell::default(),
         victim: Cell::default(),
-        faults: Cell::default(),
         is_over: Cell::default(),
     };
     let (plan, shared_schema) = (Plan::limited_to(only), random.seed());

@@ -5,7 +5,7 @@
 use futures_util::{SinkExt as _, StreamExt as _};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Node, Reply, wait};
+use tidemark_tests::{Api, Claims, Node, Reply, wait};
 
 use crate::project::Project;
 use crate::service::{Service, ask};
@@ -160,6 +160,70 @@ async fn a_suspension_that_began_while_a_replica_was_down_ends_there_too() {
     let replica = service.cells.replicas.last_mut().unwrap();
     replica.kill_and_restart().await;
     holds(&service, &tenant, [200, 200], "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
+    for (is_revoked, status) in [(true, 401), (false, 403)] {
+        let mut service = Service::start(&[("ENAM", 1)]).await;
+        let (root, tenant) = (&service.root, &service.tenant);
+        let (voter, replica) = (
+            &mut service.cells.voters[0][0],
+            &mut service.cells.replicas[1],
+        );
+        assert_eq!(write(voter, tenant).await.status, 200);
+        let described = ask(voter, root, "GET ~/t-1", Value::Null).await;
+        let file = replica.database_file(described.json["result"]["uuid"].as_str().unwrap());
+        let read = async |replica: &Node, token: &str| {
+            let query = replica
+                .api()
+                .query("t-1", "SELECT count(*) AS plans FROM plans");
+            let query = query.bookmark("first-unconstrained");
+            let sent = query.header("authorization", &format!("Bearer {token}"));
+            sent.send().await.unwrap()
+        };
+        let has_plans = async |replica: &Node, count: u32| {
+            let wanted = [
+                &format!(r#""plans":{count}"#),
+                r#""served_by_primary":false"#,
+            ];
+            wait::soon("the replica has the write", async || {
+                let text = read(replica, root).await.text;
+                wanted.iter().all(|it| text.contains(it)).then_some(())
+            })
+            .await;
+        };
+        has_plans(replica, 2).await;
+        let paths = [
+            replica.data().join("settings"),
+            file.with_file_name("listing"),
+        ];
+        let earlier = paths.each_ref().map(|it| std::fs::read(it).unwrap());
+
+        let rights = json!({ "read": ["t-1"] });
+        let token = service.key.sign_with(
+            &Claims::default(),
+            &[("jti", "lost".into()), ("tidemark", rights)],
+        );
+        assert_eq!(read(replica, &token).await.status, 200);
+        let line = if is_revoked {
+            "token revoke lost"
+        } else {
+            "db edit t-1 --access none"
+        };
+        Project::new(voter).ok(line, &["--token", root]).await;
+        assert_eq!(write(voter, root).await.status, 200);
+        has_plans(replica, 3).await;
+
+        voter.kill();
+        replica.kill();
+        for (path, bytes) in paths.iter().zip(earlier) {
+            std::fs::write(path, bytes).unwrap();
+        }
+        replica.start();
+        has_plans(replica, 3).await;
+        assert_eq!(read(replica, &token).await.status, status);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,9 @@ impl Applier {
         let claimed = (self.id != LocalId::CATALOGUE)
             .then(|| claimed_position(&copy.directory(), self.id))
             .flatten();
-        let Some(position) = claimed else {
+        // Opening the files reads the restrictions again, and reports the failure.
+        let Some(position) = claimed.filter(|_| copy.restricted.load(&copy.directory()).is_ok())
+        else {
             return self.on_open(copy);
         };
         // Leave the files closed. Opening them later verifies the claimed position before anything is read.
@@ -93,6 +95,8 @@ impl Applier {
         copy: &Arc<DatabaseCopy>,
     ) -> Result<Option<Position>, OpenFailure> {
         let directory = copy.directory();
+        let restricted = copy.restricted.load(&directory);
+        restricted.map_err(|error| OpenFailure::Storage(error.to_string()))?;
         let opened = Database::open(&directory, self.id, &self.resources.options);
         let Opened { database, owner } = opened.map_err(|error| {
             let reason = with_causes(&error);

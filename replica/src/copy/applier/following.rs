@@ -84,6 +84,9 @@ impl Applier {
         let (Phase::Following, Some((owner, _))) = (&self.phase, &mut self.files) else {
             return; // sent before the source got the request for an image
         };
+        if let Err(error) = copy.restricted.store(|| copy.directory()) {
+            return self.on_storage_error(copy, error);
+        }
         fail::fail_point!("replica::before_apply");
         let span = apply_span(self.id, transactions);
         match owner.apply(transactions) {

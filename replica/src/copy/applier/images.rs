@@ -252,6 +252,9 @@ impl Applier {
 
     pub(super) fn install(&mut self, copy: &Arc<DatabaseCopy>, prepared: Prepared) {
         let position = prepared.position();
+        if let Err(error) = copy.restricted.store(|| copy.directory()) {
+            return self.on_storage_error(copy, error);
+        }
         fail::fail_point!("replica::before_install");
         if let Err(error) = prepared.install() {
             // Reopen the old file, which still exists unless the install had begun to replace it.

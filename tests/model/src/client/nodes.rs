@@ -151,7 +151,6 @@ impl Client<'_> {
             !answer.is_err_and(|it| it.kind == FailureKind::Unauthenticated),
             "a valid token is refused"
         );
-        let faults = self.run.faults.get();
         self.demand(&ApiRequest::post(REVOKED.to_owned(), json!({ "id": id })))
             .await?;
         // Other voters may learn of a revocation a little later, but no voter may forget one.
@@ -169,15 +168,14 @@ impl Client<'_> {
             ensure!(answer.await?.result.is_err(), "a revoked token writes");
         }
         self.revoked.borrow_mut().push((id, token.clone()));
-        self.read_after_revocation(database, &token, faults).await
+        self.read_after_revocation(database, &token).await
     }
 
-    /// Writes, and checks that no node shows that write to a revoked token. `faults` were counted before the revocation.
+    /// Writes, and checks that no node shows that write to a revoked token.
     async fn read_after_revocation(
         &self,
         database: &Rc<Database>,
         token: &str,
-        faults: u64,
     ) -> Result<(), Violation> {
         let (cluster, read) = (
             self.run.cluster,
@@ -198,10 +196,8 @@ impl Client<'_> {
         for node in cluster.nodes() {
             let answer = self.send(&node.url, &read).await;
             let seen = answer.ok().and_then(|it| it.bookmark().ok());
-            // A node that crashes may keep the write, and lose the revocation until it has caught up.
             ensure!(
-                seen.is_none_or(|it| before.claimed().reached(&it.claimed()))
-                    || self.run.faults.get() != faults,
+                seen.is_none_or(|it| before.claimed().reached(&it.claimed())),
                 "{} shows a revoked token a later state of {}",
                 node.name,
                 database.name
