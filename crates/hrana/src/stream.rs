@@ -17,7 +17,7 @@ use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::lease::LeaseNote;
 use tidemark_protocol::node::{Answer, Executed, Rules};
 use tidemark_protocol::render::{AnswerLimit, RowShape};
-use tidemark_protocol::sql::{begins_with_write, head, only_reads};
+use tidemark_protocol::sql::{Verb, begins_with_write, head, only_reads};
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{
     Bookmark, DatabaseId, Delivered, Failure, FailureKind, ReadContract, RequestId, Statement, Why,
@@ -300,32 +300,59 @@ impl<'r> Stream<'r> {
             Ok(sql) => sql.to_owned(),
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if let Err(cut) = TruncationCheck::text(&sql) {
+        let was_autocommit = self.is_autocommit();
+        let ran = self.run_text(&sql).await?;
+        if ran.is_err() && was_autocommit && self.is_autocommit() {
+            self.keep_pragmas_of_failed(&sql);
+        }
+        Ok(ran)
+    }
+
+    /// SQLite runs a text up to its first error, so the PRAGMAs at its beginning have taken effect. A later `OFF` may have too, so
+    /// the leader is told of it.
+    fn keep_pragmas_of_failed(&mut self, sql: &str) {
+        let mut is_at_beginning = true;
+        for one in statements(sql) {
+            let Kind::ForeignKeys(enforced) = one.kind else {
+                is_at_beginning &= head(&sql[one.start..one.end]).verb == Verb::Pragma;
+                continue;
+            };
+            if is_at_beginning {
+                self.state.keyless = !enforced;
+            }
+            if is_at_beginning || !enforced {
+                self.foreign_keys.set(enforced);
+            }
+        }
+    }
+
+    async fn run_text(&mut self, sql: &str) -> Result<Result<(), Refusal>, Stop> {
+        if let Err(cut) = TruncationCheck::text(sql) {
             return Ok(Err(refusal("SQL_PARSE_ERROR", cut.to_string())));
         }
         if self.state.open.is_some() || self.is_aborted() || statements_done(self).is_some() {
-            return self.run_separately(&sql).await;
+            return self.run_separately(sql).await;
         }
         // Only the writer runs a script, so that needs the right to write even if it only reads.
-        let writes = || statements(&sql).any(|it| begins_with_write(&sql[it.start..it.end]));
+        let writes = || statements(sql).any(|it| begins_with_write(&sql[it.start..it.end]));
         if !(self.caller.may_write(self.database) || writes()) {
-            return self.run_separately(&sql).await;
+            return self.run_separately(sql).await;
         }
         let mut open = false;
         let mut has_work = false;
         let (mut keyless, mut foreign_keys) = (self.state.keyless, self.foreign_keys);
-        for one in statements(&sql) {
+        for one in statements(sql) {
             foreign_keys.run(&sql[one.start..one.end]);
             match one.kind {
                 Kind::Plain => has_work = true,
                 Kind::Begin(_) if open => return Ok(Err(nested_begin())),
-                Kind::Begin(Mode::Read) => return self.run_separately(&sql).await,
+                Kind::Begin(Mode::Read) => return self.run_separately(sql).await,
                 Kind::Begin(_) => open = true,
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
                 Kind::Commit => open = false,
                 Kind::Rollback if !open => return Ok(Err(no_transaction("rollback"))),
                 Kind::Rollback | Kind::Savepoint | Kind::Vacuum => {
-                    return self.run_separately(&sql).await;
+                    return self.run_separately(sql).await;
                 }
                 Kind::ForeignKeys(enforced) if !open => {
                     keyless = !enforced;
@@ -336,7 +363,7 @@ impl<'r> Stream<'r> {
             }
         }
         if open {
-            return self.run_separately(&sql).await;
+            return self.run_separately(sql).await;
         }
         if has_work {
             let statement = without_params(sql);

@@ -103,7 +103,9 @@ impl Sql {
                         && !is_dry_run
                         && !self.settings.contains_key(FOREIGN_KEYS) =>
                 {
-                    earlier.judge(&text.sql[run.start..])
+                    let judged = earlier.judge(&text.sql[run.start..], &self.connection);
+                    // The drop itself reports a schema that cannot be read.
+                    judged.unwrap_or(Verdict::InDoubt)
                 }
                 Some(_) | None => Verdict::AsUsual,
             };

@@ -10,27 +10,35 @@
 //! | was copied, and dropped once since. That drop may have been rolled back. | in doubt | in doubt |
 //! | was read by a trigger or an `UPDATE`, which may have copied it | in doubt | in doubt |
 //! | is not known to have been copied, but an earlier leader may have seen that, or a trigger has inserted rows | in doubt | in doubt |
+//! | resembles one that the token has created and filled, as by a program that copies the rows itself | in doubt | in doubt |
 //! | was not copied | as usual | as usual |
 //!
 //! A drop in doubt is refused if it costs rows of another table ([`super::drop_check`]). A copy counts even if it is rolled back,
 //! since that only keeps rows, as the client has asked.
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::sql::{Verb, head};
+use tidemark_protocol::sql::{Head, Verb, head};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::authorizer::StatementFacts;
-use super::table_drops::Step;
+use super::table_drops::{Step, texts};
+use crate::ffi::{Code, Connection};
 
 /// How long the PRAGMA counts after it was sent, or after the last copy or drop for which it counted.
 const RECENT_MAX: Duration = Duration::from_secs(60);
 /// The most names that are kept. After that, any table may have been copied.
 const NAMES_MAX: usize = 4096;
+/// What tools add to a table's name for its successor.
+const SUCCESSOR_WORDS: [&str; 5] = ["", "new", "tmp", "temp", "copy"];
+const OTHER_TABLES: &CStr =
+    c"SELECT lower(name) FROM sqlite_schema WHERE type = 'table' AND lower(name) != ?1";
+const COLUMNS: &CStr = c"SELECT lower(name) FROM pragma_table_info(?1, 'main')";
 
 /// What a leader knows of one token's `PRAGMA foreign_keys=OFF`. Clones share it.
 #[derive(Clone, Debug)]
@@ -42,6 +50,17 @@ struct State {
     knows_all_copies: bool,
     /// The hashes of the names that copying statements have read from, and whether the drop of such a table is in doubt.
     copied: BTreeMap<u64, bool>,
+    /// How often the token has sent the PRAGMA.
+    renewals: u64,
+    /// The tables that it has created, by the hashes of their names.
+    created: BTreeMap<u64, Created>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Created {
+    /// The value of `renewals` at the time. All tables of a dump share it.
+    renewals: u64,
+    is_filled: bool,
 }
 
 /// How a statement runs.
@@ -59,25 +78,34 @@ impl EarlierPragma {
             counts_until: None,
             knows_all_copies,
             copied: BTreeMap::new(),
+            renewals: 0,
+            created: BTreeMap::new(),
         })))
     }
 
     /// Notes that the token has sent the PRAGMA now.
     pub fn renew(&self) {
-        self.0.lock().counts_until = Some(Instant::now() + RECENT_MAX);
+        let mut state = self.0.lock();
+        state.counts_until = Some(Instant::now() + RECENT_MAX);
+        state.renewals += 1;
     }
 
     /// Decides how the `DROP` at the start of `sql` runs.
-    pub(super) fn judge(&self, sql: &str) -> Verdict {
+    pub(super) fn judge(&self, sql: &str, connection: &Connection) -> Result<Verdict, Code> {
         let Step::Drop(table) = Step::of(sql) else {
-            return Verdict::AsUsual;
+            return Ok(Verdict::AsUsual);
         };
         let state = self.0.lock();
-        match state.copied.get(&hash(&table)) {
-            Some(false) if state.is_recent() => Verdict::WithoutForeignKeys,
-            None if state.knows_all_copies => Verdict::AsUsual,
-            Some(_) | None => Verdict::InDoubt,
-        }
+        let created = match state.copied.get(&hash(&table)) {
+            Some(false) if state.is_recent() => return Ok(Verdict::WithoutForeignKeys),
+            None if state.knows_all_copies => state.created.clone(),
+            Some(_) | None => return Ok(Verdict::InDoubt),
+        };
+        drop(state);
+        Ok(match has_successor(&table, &created, connection)? {
+            true => Verdict::InDoubt,
+            false => Verdict::AsUsual,
+        })
     }
 
     /// Notes a statement that has written.
@@ -85,35 +113,72 @@ impl EarlierPragma {
         let (step, mut state) = (Step::of(sql), self.0.lock());
         let read_indirectly = facts.read_indirectly.as_slice();
         state.knows_all_copies &= !facts.trigger_inserts;
+        state.note_created(head(sql));
         let known = |table: &str| state.copied.get(&hash(table)).copied();
-        let (names, is_in_doubt) = match step {
+        match step {
             Step::Copy(copy) if head(sql).action() != Verb::Update => {
-                ([&copy.names, read_indirectly].concat(), false)
+                state.set(copy.names.iter().chain(read_indirectly), false);
             }
-            Step::Copy(copy) => return state.doubt(copy.names.iter().chain(read_indirectly)),
-            Step::Drop(table) if known(&table).is_some() => (vec![table], true),
-            Step::Rename { from, to } if known(&from) == Some(false) => (vec![to], false),
-            Step::Rename { from, to } if known(&from).is_some() => return state.doubt([&to]),
-            Step::Empty(_) | Step::Other => return state.doubt(read_indirectly),
+            Step::Copy(copy) => state.doubt(copy.names.iter().chain(read_indirectly)),
+            Step::Drop(table) if known(&table).is_some() => state.set([&table], true),
+            Step::Rename { from, to } if known(&from) == Some(false) => state.set([&to], false),
+            Step::Rename { from, to } if known(&from).is_some() => state.doubt([&to]),
+            Step::Empty(_) | Step::Other => state.doubt(read_indirectly),
             Step::Drop(_)
             | Step::Rename { .. }
             | Step::RenameColumn { .. }
             | Step::DropColumn(_)
-            | Step::Savepoint(_) => return,
-        };
-        for name in names {
-            match state.copied.len() < NAMES_MAX || is_in_doubt {
-                true => drop(state.copied.insert(hash(&name), is_in_doubt)),
-                false => state.knows_all_copies = false,
-            }
-        }
-        if state.is_recent() {
-            state.counts_until = Some(Instant::now() + RECENT_MAX);
+            | Step::Savepoint(_) => {}
         }
     }
 }
 
+/// Whether the token has created and filled a table that may take the place of `table`. That has the name which tools give to a
+/// successor, or else most of its columns, and did not come with it in one dump.
+fn has_successor(
+    table: &str,
+    created: &BTreeMap<u64, Created>,
+    connection: &Connection,
+) -> Result<bool, Code> {
+    if !created.values().any(|it| it.is_filled) {
+        return Ok(false);
+    }
+    let (own, columns) = (
+        created.get(&hash(table)),
+        texts(connection, COLUMNS, table)?,
+    );
+    for name in texts(connection, OTHER_TABLES, table)? {
+        let Some(other) = created.get(&hash(&name)).filter(|it| it.is_filled) else {
+            continue;
+        };
+        let added = name.strip_prefix(table).or(name.strip_suffix(table));
+        let added = added.map(|it| it.trim_matches(|it: char| !it.is_alphabetic()));
+        let mut shared = texts(connection, COLUMNS, &name)?;
+        shared.retain(|it| columns.contains(it));
+        let is_newer = own.is_none_or(|it| it.renewals < other.renewals);
+        if added.is_some_and(|it| SUCCESSOR_WORDS.contains(&it))
+            || (is_newer && 2 * shared.len() > columns.len())
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl State {
+    /// Notes that these tables were copied, or with `is_in_doubt` dropped. That makes a recent PRAGMA count for longer.
+    fn set<'n>(&mut self, names: impl IntoIterator<Item = &'n String>, is_in_doubt: bool) {
+        for name in names {
+            self.doubt([name]);
+            if let Some(known) = self.copied.get_mut(&hash(name)) {
+                *known = is_in_doubt;
+            }
+        }
+        if self.is_recent() {
+            self.counts_until = Some(Instant::now() + RECENT_MAX);
+        }
+    }
+
     /// Notes that these tables may have been copied, unless more is known of them.
     fn doubt<'n>(&mut self, names: impl IntoIterator<Item = &'n String>) {
         for name in names {
@@ -121,6 +186,30 @@ impl State {
                 true => drop(self.copied.entry(hash(name)).or_insert(true)),
                 false => self.knows_all_copies = false,
             }
+        }
+    }
+
+    /// Notes that a statement has created a table, or inserted into one that the token has created.
+    fn note_created(&mut self, head: Head<'_>) {
+        let Some(name) = head.table().map(|it| hash(&it.name)) else {
+            return;
+        };
+        if head.verb == Verb::Insert {
+            self.created
+                .entry(name)
+                .and_modify(|it| it.is_filled = true);
+        } else if head.verb == Verb::Create && self.created.len() < NAMES_MAX {
+            let is_filled = self.created.get(&name).is_some_and(|it| it.is_filled);
+            let renewals = self.renewals;
+            self.created.insert(
+                name,
+                Created {
+                    renewals,
+                    is_filled,
+                },
+            );
+        } else if head.verb == Verb::Create {
+            self.knows_all_copies = false;
         }
     }
 

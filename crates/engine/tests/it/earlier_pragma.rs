@@ -106,6 +106,8 @@ fn all_other_statements_have_foreign_keys() {
         &[DROP][..],
         &["INSERT INTO new (id) SELECT room + 5 FROM post", DROP],
         &[COPY, "DELETE FROM room"],
+        &["CREATE TABLE log (line); INSERT INTO log VALUES (1)", DROP],
+        &["CREATE TABLE hall (id)", DROP],
         &[&format!("{COPY}; {DROP}; {RENAME}; DELETE FROM room")],
     ] {
         assert_eq!(posts_after(true, true, requests), Ok(0), "{requests:?}");
@@ -117,6 +119,23 @@ fn a_drop_in_doubt_is_refused_if_it_costs_rows() {
     for (knows_all_copies, is_recent, requests) in [
         (true, false, &[COPY, DROP][..]),
         (false, true, &[DROP]),
+        (
+            true,
+            true,
+            &[
+                "CREATE TABLE hall (id, name)",
+                "INSERT INTO hall VALUES (1, 'a')",
+                DROP,
+            ],
+        ),
+        (
+            true,
+            true,
+            &[
+                "CREATE TABLE __new_Room (k); REPLACE INTO __new_room VALUES (1)",
+                DROP,
+            ],
+        ),
         (false, false, &[COPY, DROP]),
         (true, true, &[COPY, DROP, RENAME, DROP]),
         (

@@ -78,6 +78,9 @@ async fn a_pragma_before_other_statements_counts() {
         "SELECT 1",
         "CREATE TABLE IF NOT EXISTS other (a)",
         "BEGIN; CREATE TABLE third (a); COMMIT",
+        "CREATE TABLE post (a)",
+        "DELETE FORM post",
+        "INSERT INTO missing VALUES (1); PRAGMA foreign_keys=ON",
     ] {
         run(node, &FILL).await;
         text(format!("{OFF}; {after}")).await;
