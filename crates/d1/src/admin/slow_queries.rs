@@ -21,7 +21,7 @@ use tidemark_protocol::cluster::{
     CLUSTER_PATH, ClusterMap, ClusterNode, KnownReplica, REPLICAS_PATH,
 };
 use tidemark_protocol::d1::{ACCOUNT, Database};
-use tidemark_protocol::sql::tokens;
+use tidemark_protocol::sql::{Verb, head, tokens};
 use tidemark_protocol::{DatabaseId, NodeId, Region};
 
 use self::asking::Step;
@@ -227,7 +227,7 @@ async fn advise(step: Step<'_>, path: &str, queries: &mut [SlowQuery]) {
 }
 
 fn searches_rows(sql: &str) -> bool {
-    let verbs = ["SELECT", "UPDATE", "DELETE", "WITH", "INSERT", "REPLACE"];
-    tokens(sql).next().is_some_and(|it| it.is_any(&verbs))
-        && tokens(sql).any(|it| it.is_any(&verbs[..3]))
+    let verb = head(sql).action();
+    (verb == Verb::Select || verb.changes_rows())
+        && tokens(sql).any(|it| it.is_any(&["SELECT", "UPDATE", "DELETE"]))
 }
