@@ -100,7 +100,7 @@ pub(crate) fn lacks(table: &TablePlan, need: &Reference) -> Failure {
 }
 
 /// Returns how many statements the differences between two schemas need.
-fn visible_statements(old: &[Object], new: &[Object]) -> usize {
+pub(crate) fn visible_statements(old: &[Object], new: &[Object]) -> usize {
     let has = |all: &[Object], name: &str| all.iter().any(|it| it.name == name);
     let made = new.iter().map(|after| match after.same_table_in(old) {
         Some(before) if before.sql == after.sql => 0,

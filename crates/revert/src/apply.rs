@@ -22,7 +22,7 @@ use tidemark_protocol::{Failure, Rights, Transaction, ValueRef};
 use self::rows::TablePass;
 use crate::alterations::lacks;
 use crate::foreign_keys::ForeignKeys;
-use crate::plan::{Fate, Plan};
+use crate::plan::{Fate, Plan, TablePlan};
 use crate::schema::{Object, external_content, is_among};
 use crate::session::{Result, Session, Sql};
 use crate::{Report, Resources, refusal};
@@ -157,7 +157,7 @@ fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) ->
     for (table, reverted) in plan.tables.iter().zip(&mut report.tables) {
         let name = &quoted(&table.now.name);
         match table.fate {
-            Fate::Kept => {}
+            Fate::Kept => report.notes.extend(doubts_about_keys(table, reverted)),
             Fate::Dropped { .. } => {
                 // This fails if a foreign key has lost its parent's unique index.
                 define(
@@ -188,6 +188,19 @@ fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) ->
         }
     }
     Ok(())
+}
+
+/// Names what the net changes leave open about a table's rows: one transaction may have given a key to another row.
+fn doubts_about_keys(table: &TablePlan, reverted: &RevertedTable) -> impl Iterator<Item = String> {
+    let name = quoted(&table.now.name);
+    let rewritten = table.has_rewritten_row.then(|| format!(
+        "One later transaction has changed all other values of a row of {name}. It counts as the same row, even if that transaction has deleted it and inserted another under its key."
+    ));
+    let may_be_doubled =
+        table.has_deleted_rows && table.has_inserted_rows && reverted.counts.kept > 0;
+    rewritten.into_iter().chain(may_be_doubled.then(|| format!(
+        "The transaction has both deleted and inserted rows of {name}. If it has changed their keys, a row that stays for a conflict is then there under both keys."
+    )))
 }
 
 /// Rebuilds each full-text table that was created again, or whose external content may have changed.

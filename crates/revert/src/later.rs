@@ -10,8 +10,8 @@ use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, Position};
 use tidemark_rows::{Change, Decoder, Pages, Row, Table};
 
-use crate::parents::Parent;
-use crate::plan::{Fate, Plan, TablePlan, decode, key_of, table_of};
+use crate::decoding::{decode, key_of, table_of};
+use crate::plan::{Fate, Plan, TablePlan};
 use crate::schema::{Object, is_among};
 use crate::states::{undecoded, unwritable};
 use crate::{alterations, refusal, values};
@@ -25,6 +25,8 @@ pub(crate) const UNSEEN: u8 = 4;
 
 /// The bytes of page 1 that have the schema version. A rebuild and a VACUUM raise it.
 const SCHEMA_VERSION: std::ops::Range<usize> = 40..44;
+/// The bytes of a B-tree's page that have the number of its cells.
+const CELL_COUNT: std::ops::Range<usize> = 3..5;
 
 pub(crate) struct Follower {
     plan: Plan,
@@ -65,13 +67,19 @@ impl Follower {
             true => schema_version(new)?.wrapping_sub(schema_version(old)?) as usize,
             false => 0,
         };
-        let mut renamed = Vec::new();
+        let (mut renamed, mut may_be_rebuilt) = (Vec::new(), false);
         if statements > 0 {
             let schemas = [&*Object::all_of(old)?, &*Object::all_of(new)?];
             let [olds, news] = schemas.map(|all| BTreeSet::from_iter(all.iter().map(|it| &it.sql)));
             // A VACUUM moves the tables, but keeps their definitions.
             if statements > 1 || olds != news {
                 renamed = alterations::check(&self.plan.tables, schemas, statements)?;
+            }
+            // Dropping something and making it again takes two statements, and may leave the schema as it was.
+            may_be_rebuilt =
+                statements >= alterations::visible_statements(schemas[0], schemas[1]) + 2;
+            if may_be_rebuilt {
+                self.check_last_columns(old, written, schemas)?;
             }
         }
         let mut step = Step {
@@ -82,11 +90,56 @@ impl Follower {
         };
         let Self { plan, decoder, .. } = self;
         plan.later_transactions += 1;
-        plan.parents.iter_mut().for_each(Parent::end_transaction);
+        (plan.parents.iter_mut()).for_each(|it| it.begin_transaction(may_be_rebuilt));
         decode(
             |sink| decoder.advance(old, new, written.iter().copied(), sink),
-            |change| step.note(plan, change),
+            |change| {
+                plan.note_parents(change, old)?;
+                step.note(plan, change)
+            },
         )
+    }
+
+    /// Fails if a transaction may have dropped a table's last column and added it again, and that column must go back. Dropping a
+    /// column writes every row, so a table whose rows were not written is safe.
+    fn check_last_columns(
+        &self,
+        old: &dyn Pages,
+        written: &[PageNo],
+        [before, after]: [&[Object]; 2],
+    ) -> Result<(), Failure> {
+        for table in self
+            .plan
+            .tables
+            .iter()
+            .filter(|it| !it.is_gone && !it.is_virtual())
+        {
+            let layout = &table.now.layout;
+            let last = table.writable().find(|(then, now)| {
+                now + 1 == layout.columns.len()
+                    && !layout.key.contains(now)
+                    && (table.updated[*then] || table.has_deleted_rows)
+            });
+            let object = before
+                .iter()
+                .find(|it| it.kind == "table" && it.name == table.now.name);
+            let kept =
+                object.and_then(|it| it.same_table_in(after).filter(|new| new.name == it.name));
+            let root = kept.and_then(|it| u32::try_from(it.place.1).ok().map(PageNo));
+            let (Some((_, last)), Some(root)) = (last, root) else {
+                continue;
+            };
+            if read_page(old, root)?[CELL_COUNT] == [0, 0]
+                || written.iter().any(|it| self.decoder.is_in_tree(*it, root))
+            {
+                let problem = format!(
+                    "one later transaction may have dropped its column {} and added it again, so the columns cannot be matched",
+                    quoted(&layout.columns[last].name)
+                );
+                return Err(refusal(&table.now.name, &problem));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the plan for the state that was reached.
@@ -111,7 +164,6 @@ impl Follower {
 impl Step {
     fn note(&mut self, plan: &mut Plan, change: Change<'_>) -> Result<(), Failure> {
         let table = table_of(change);
-        plan.note_parents(change)?;
         let refers_to = |it: &&TablePlan| {
             it.children_if_rekeyed
                 .as_ref()
@@ -176,7 +228,7 @@ impl Step {
         row: Row<'_>,
         before: Option<Row<'_>>,
     ) -> Result<(), Failure> {
-        let table = &plan.tables[table];
+        let table = &mut plan.tables[table];
         let Some(&offset) = table.by_key.get(&key_of(row)) else {
             return Ok(());
         };
@@ -191,11 +243,20 @@ impl Step {
         });
         let mut marks = plan.file.bytes()[offset..][..=table.columns.len()].to_vec();
         marks[0] |= self.unseen | before.map_or(REPLACED, |_| CHANGED);
+        let (mut others, mut changed_others) = (0, 0);
         for (then, now) in table.writable() {
-            if before.is_some_and(|it| values::differ(it.values[now], row.values[now])) {
+            let is_changed =
+                before.is_some_and(|it| values::differ(it.values[now], row.values[now]));
+            if is_changed {
                 marks[1 + then] |= self.unseen | CHANGED;
             }
+            if !table.updated[then] && !table.now.layout.key.contains(&now) {
+                others += 1;
+                changed_others += usize::from(is_changed);
+            }
         }
+        table.has_rewritten_row |=
+            others > 1 && changed_others == others && table.updated.contains(&true);
         plan.file
             .overwrite(offset, &marks)
             .map_err(|it| unwritable(&it))
@@ -300,10 +361,13 @@ impl TablePlan {
 }
 
 fn schema_version(pages: &dyn Pages) -> Result<u32, Failure> {
-    let (page, mut content) = (PageNo(1), [0; PAGE_SIZE]);
+    let bytes = read_page(pages, PageNo(1))?[SCHEMA_VERSION].try_into();
+    Ok(u32::from_be_bytes(bytes.expect("four bytes")))
+}
+
+fn read_page(pages: &dyn Pages, page: PageNo) -> Result<[u8; PAGE_SIZE], Failure> {
+    let mut content = [0; PAGE_SIZE];
     let read = pages.page(page, &mut content);
     read.map_err(|source| undecoded(tidemark_rows::Error::Read { page, source }))?;
-    Ok(u32::from_be_bytes(
-        content[SCHEMA_VERSION].try_into().expect("four bytes"),
-    ))
+    Ok(content)
 }

@@ -14,6 +14,7 @@
 mod alterations;
 mod apply;
 mod decision;
+mod decoding;
 mod foreign_keys;
 mod later;
 mod parents;

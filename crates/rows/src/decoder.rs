@@ -115,6 +115,11 @@ impl Decoder {
         self.schema.tables.iter().map(|stored| &*stored.table)
     }
 
+    /// Whether a page of the current state belongs to the selected table whose B-tree begins at the page `root`.
+    pub fn is_in_tree(&self, page: PageNo, root: PageNo) -> bool {
+        self.map.root_of(page.0) == Some(root.0)
+    }
+
     /// Returns the old and new name of each table whose suspected rename the last `advance` corrected. Only these tables are reported
     /// differently with [`Options::guesses_renames`].
     pub fn corrected(&self) -> &[(String, String)] {

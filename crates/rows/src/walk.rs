@@ -71,9 +71,9 @@ impl PageMap {
         self.parents.capacity() * size_of::<u32>() + self.flags.capacity()
     }
 
-    fn root_of(&self, mut page: u32) -> Option<u32> {
+    pub(crate) fn root_of(&self, mut page: u32) -> Option<u32> {
         for _ in 0..=DEPTH_MAX {
-            match self.parents[page as usize] {
+            match *self.parents.get(page as usize)? {
                 0 => break,
                 parent if parent == page => return Some(page),
                 parent => page = parent,

@@ -24,6 +24,8 @@ use crate::values;
 const EXAMPLES_MAX: u64 = 5;
 /// The memory of an entry in a list or a hash table, besides its bytes.
 const ENTRY_BYTES: usize = 96;
+/// SQLite's codes for a value that another row has.
+const DUPLICATE_CODES: [&str; 2] = ["SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY"];
 
 pub(super) struct TablePass<'p, 'o> {
     plan: &'p Plan,
@@ -116,6 +118,7 @@ impl<'p, 'o> TablePass<'p, 'o> {
                 .note_taken(&table.now, &self.merged(None, &old), None)?;
         }
         if let Some(action) = &decision.action {
+            let mut is_duplicate = self.obstacles.contains_key(&offset);
             let obstacle = match self.write((offset, entry), action, present.as_ref(), keeps_rowid)
             {
                 Err(ExecuteError::Sql(error))
@@ -125,6 +128,7 @@ impl<'p, 'o> TablePass<'p, 'o> {
                     return self.reserve(0);
                 }
                 Err(ExecuteError::Sql(error)) if error.code.starts_with("SQLITE_CONSTRAINT") => {
+                    is_duplicate = DUPLICATE_CODES.contains(&&*error.code);
                     Some(error.message)
                 }
                 written => written?,
@@ -132,7 +136,7 @@ impl<'p, 'o> TablePass<'p, 'o> {
             match obstacle {
                 Some(reason) => {
                     if let Action::Insert(old) | Action::Update(old) = action
-                        && reason.contains("UNIQUE")
+                        && is_duplicate
                     {
                         let (old, kept) = (
                             self.merged(present.as_ref(), old),

@@ -16,7 +16,7 @@ const CLEAR: &str = "UPDATE t SET note = NULL";
 
 /// Each case has the schema, the mistake, the later transactions, and the words of the refusal.
 #[rustfmt::skip]
-const REFUSED: [[&str; 4]; 25] = [
+const REFUSED: [[&str; 4]; 31] = [
     [FAMILY, "DELETE FROM c WHERE p = 2", STRANGER, "whose key another row has now"],
     [FAMILY, "UPDATE c SET p = 1", STRANGER, "whose key another row has now"],
     [FAMILY, "DROP TABLE c", STRANGER, "whose key another row has now"],
@@ -25,6 +25,12 @@ const REFUSED: [[&str; 4]; 25] = [
     [FAMILY, "DROP TABLE c", "DROP TABLE log", r#"triggers use "log""#],
     [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY)|INSERT INTO p VALUES (1), (2)", "whose key another row has now"],
     [BY_NAME, "DELETE FROM c", "UPDATE p SET name = 'b'|INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row has now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row has now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (size, id INTEGER PRIMARY KEY); INSERT INTO p VALUES (7, 1), (8, 2)", "whose key another row has now"],
+    [BY_NAME, "DELETE FROM c", "ALTER TABLE p RENAME name TO n; UPDATE p SET n = 'b'; INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
+    [PRICES, CLEAR, "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
+    [PRICES, "DELETE FROM t", "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
     [BY_NAME, "DROP TABLE c", "DROP INDEX names", "foreign key mismatch"],
     [PRICES, DELETE, "ALTER TABLE t DROP note|ALTER TABLE t ADD note", "cannot be matched"],
     [FAMILY, "DROP TABLE c", "ALTER TABLE log RENAME line TO text", r#"triggers use "log""#],
@@ -119,5 +125,47 @@ async fn rows_that_a_revert_has_brought_back_can_be_overwritten() {
         shop.refuses(&first, "an equal one inserted").await;
         shop.revert(&first, "overwrite").await;
         assert_eq!(shop.rows("SELECT note FROM t").await, "a b c");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn children_return_to_a_parent_that_was_rebuilt_with_its_rows() {
+    const REBUILD: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, added, name); INSERT INTO n (id, name) SELECT * FROM p|DROP TABLE p|ALTER TABLE n RENAME TO p";
+    let cells = start().await;
+    let renames = "ALTER TABLE p RENAME TO q|ALTER TABLE q RENAME TO p";
+    for (at, later) in [REBUILD, &REBUILD.replace('|', ";"), renames]
+        .into_iter()
+        .enumerate()
+    {
+        let shop = Shop::new(&cells, &format!("shop-{at}"), FAMILY).await;
+        let mistake = shop.write("DELETE FROM c WHERE id = 2").await;
+        for sql in later.split('|') {
+            shop.write(sql).await;
+        }
+        shop.revert(&mistake, "stop").await;
+        assert_eq!(
+            shop.rows("SELECT * FROM c WHERE id = 2").await,
+            "2,2",
+            "{later}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_names_rows_that_may_have_changed_their_keys() {
+    let cells = start().await;
+    let schema =
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, price, a, b); INSERT INTO t VALUES (1, 10, 1, 1)";
+    #[rustfmt::skip]
+    let cases = [
+        ("UPDATE t SET price = 0", "REPLACE INTO t VALUES (1, 0, 2, 2)", "counts as the same row"),
+        ("UPDATE t SET id = 9, price = 0", "UPDATE t SET a = 2", "under both keys"),
+    ];
+    for (at, (mistake, later, words)) in cases.into_iter().enumerate() {
+        let shop = Shop::new(&cells, &format!("shop-{at}"), schema).await;
+        let request = json!({ "transaction": shop.write(mistake).await, "conflicts": "keep" });
+        shop.write(later).await;
+        let preview = shop.succeed("revert_preview", request).await;
+        assert!(preview["notes"].to_string().contains(words), "{preview}");
     }
 }
