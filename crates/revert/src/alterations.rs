@@ -124,6 +124,24 @@ pub(crate) fn visible_statements(old: &[Object], new: &[Object]) -> usize {
     made.sum::<usize>() + dropped.count()
 }
 
+/// Returns how many statements it took to make objects anew under their names, which gives them other places in the schema.
+pub(crate) fn remaking_statements(old: &[Object], new: &[Object]) -> usize {
+    let is_remade = |name: &str| {
+        let place = |all: &[Object]| all.iter().find(|it| it.name == name).map(|it| it.place.0);
+        place(old)
+            .zip(place(new))
+            .is_some_and(|(old, new)| old != new)
+    };
+    let remade = new.iter().filter(|it| is_remade(&it.name));
+    let statements = remade.map(|it| match it.belongs_to(&it.name) {
+        // A rebuild ends with a rename, which puts the name in quotes.
+        true if it.sql.starts_with("CREATE TABLE \"") => 3,
+        false if is_remade(&it.table) => 1,
+        true | false => 2,
+    });
+    statements.sum()
+}
+
 /// Returns the names of a table's stored columns, in lower case.
 pub(crate) fn columns(table: &Object) -> Vec<String> {
     let columns = table_layout(&table.name, &table.sql).map(|it| it.columns);

@@ -76,9 +76,10 @@ impl Follower {
                 renamed = alterations::check(&self.plan.tables, schemas, statements)?;
             }
             // Dropping something and making it again takes two statements, and may leave the schema as it was.
-            may_be_rebuilt =
-                statements >= alterations::visible_statements(schemas[0], schemas[1]) + 2;
-            if may_be_rebuilt {
+            let visible = alterations::visible_statements(schemas[0], schemas[1]);
+            may_be_rebuilt = statements >= visible + 2;
+            if statements >= visible + alterations::remaking_statements(schemas[0], schemas[1]) + 2
+            {
                 self.check_last_columns(old, written, schemas)?;
             }
         }

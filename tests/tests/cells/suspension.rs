@@ -200,11 +200,11 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
         ];
         let earlier = paths.each_ref().map(|it| std::fs::read(it).unwrap());
 
-        let rights = json!({ "read": ["t-1"] });
-        let token = service.key.sign_with(
-            &Claims::default(),
-            &[("jti", "lost".into()), ("tidemark", rights)],
-        );
+        let claims = Claims {
+            jti: Some("lost".to_owned()),
+            ..Claims::default()
+        };
+        let token = service.key.sign(&claims);
         assert_eq!(read(replica, &token).await.status, 200);
         let line = if is_revoked {
             "token revoke lost"
