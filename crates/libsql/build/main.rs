@@ -39,6 +39,19 @@ u32 tidemark_page_count(sqlite3 *db){
   Btree *pMain = db->aDb[0].pBt;
   return pMain->inTrans==TRANS_NONE ? 0 : btreePagecount(pMain->pBt);
 }
+int tidemark_add_function(const char *zName, int nArg, int flags, void *pUserData,
+    void (*xCall)(sqlite3_context*,int,sqlite3_value**), void (*xFinal)(sqlite3_context*)){
+  FuncDef *pDef = calloc(1, sizeof(FuncDef));
+  if( pDef==0 ) return SQLITE_NOMEM;
+  *pDef = (FuncDef){ .nArg = nArg, .funcFlags = SQLITE_FUNC_BUILTIN | SQLITE_UTF8 | (flags & SQLITE_DETERMINISTIC),
+    .pUserData = pUserData, .xSFunc = xCall, .xFinalize = xFinal, .zName = zName };
+  sqlite3InsertBuiltinFuncs(pDef, 1);
+  return SQLITE_OK;
+}
+int tidemark_is_interrupted(sqlite3_context *pCtx){
+  sqlite3 *db = sqlite3_context_db_handle(pCtx);
+  return db->xProgress!=0 && db->xProgress(db->pProgressArg)!=0;
+}
 ";
 
 fn main() -> ExitCode {

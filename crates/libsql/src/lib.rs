@@ -23,6 +23,21 @@ unsafe extern "C" {
     /// Returns the page count of the main database as the open transaction sees it, and 0 if none is open.
     pub fn tidemark_page_count(connection: *mut sqlite3) -> u32;
 
+    /// Adds a harmless function to the built-in ones, so that it costs a connection nothing. Of the `flags`, only
+    /// `SQLITE_DETERMINISTIC` counts. With `finish` it is an aggregate. Call this after `sqlite3_initialize`, while no other thread uses
+    /// SQLite. The name must be in lower case, and live as long as the program.
+    pub fn tidemark_add_function(
+        name: *const std::ffi::c_char,
+        argument_count: std::ffi::c_int,
+        flags: std::ffi::c_int,
+        user_data: *mut std::ffi::c_void,
+        call: unsafe extern "C" fn(*mut sqlite3_context, std::ffi::c_int, *mut *mut sqlite3_value),
+        finish: Option<unsafe extern "C" fn(*mut sqlite3_context)>,
+    ) -> std::ffi::c_int;
+
+    /// Calls the connection's progress handler from within a SQL function. Returns 1 if the statement must stop.
+    pub fn tidemark_is_interrupted(context: *mut sqlite3_context) -> std::ffi::c_int;
+
     /// Returns 1 if this call of a SQL function must give the result of earlier releases, because a table stores such
     /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
     pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;

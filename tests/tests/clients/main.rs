@@ -20,6 +20,7 @@ mod python;
 mod recipes;
 mod schemathesis;
 mod sqlalchemy_suite;
+mod sqlean;
 mod tenants;
 
 use tidemark_tests::node_program;

@@ -213,6 +213,10 @@ impl Connection {
         unsafe {
             Code::check(c::sqlite3_wal_autocheckpoint(self.raw, 0))?;
             math::add_to(self.raw)?;
+            // The authorizer could not tell it from a client's table of that name.
+            if !limits.as_d1 {
+                super::series::add_to(self.raw)?;
+            }
             for option in [
                 c::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE,
                 c::SQLITE_DBCONFIG_DEFENSIVE,

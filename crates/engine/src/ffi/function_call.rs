@@ -1,6 +1,7 @@
 //! One call of a SQL function that is written in Rust: its arguments, its result, and data cached between rows.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{ptr, slice};
@@ -8,19 +9,25 @@ use std::{ptr, slice};
 use tidemark_libsql as c;
 use tidemark_protocol::Value;
 
+use super::FunctionMemory;
 use super::result_code::Code;
 
 const CLIENT_DATA_KEY: &CStr = c"tidemark";
+/// A call that has handled more bytes than this checks the deadline, which SQLite does only once in hundreds of steps.
+const UNCHECKED_BYTES_MAX: usize = 2048;
 const UTF8: u8 = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
 
 /// A SQL function without side effects, which views, triggers and constraints may call too.
 pub(super) struct Function {
-    name: &'static CStr,
+    pub(super) name: &'static CStr,
     argument_count: c_int,
     /// Equal arguments give equal results, so indexes and generated columns may use it.
     is_deterministic: bool,
+    /// It makes the result, or for an aggregate it takes one row.
     run: Run,
+    /// It makes the result of an aggregate.
+    finish: Option<Run>,
 }
 
 type Run = fn(&Call<'_>) -> Result<Outcome, Failure>;
@@ -36,6 +43,20 @@ impl Function {
             argument_count,
             is_deterministic: true,
             run,
+            finish: None,
+        }
+    }
+
+    /// Both parts reach the aggregate's state through [`Call::with_state`]. The outcome of a `step` is ignored, unless it fails.
+    pub(super) const fn aggregate(
+        name: &'static CStr,
+        argument_count: c_int,
+        step: Run,
+        finish: Run,
+    ) -> Self {
+        Self {
+            finish: Some(finish),
+            ..Self::volatile(name, argument_count, step)
         }
     }
 
@@ -60,6 +81,8 @@ pub(crate) enum Failure {
     TooLong,
     /// There is no memory for an argument or the result.
     NoMemory,
+    /// The statement has passed its deadline, or its limit on steps.
+    Interrupted,
     /// Anything else, with the message for the client.
     Message(String),
 }
@@ -77,6 +100,26 @@ pub(super) enum Class {
 pub(super) struct Call<'c> {
     context: *mut c::sqlite3_context,
     values: &'c [*mut c::sqlite3_value],
+    /// The bytes that [`Call::reserve`] has charged.
+    reserved: (Cell<usize>, FunctionMemory),
+    /// The bytes that the call has read or reserved.
+    handled: Cell<usize>,
+}
+
+/// Adds functions to those that all connections have.
+///
+/// # Safety
+///
+/// SQLite is initialised, and no other thread uses it.
+pub(super) unsafe fn add_to_all(functions: &'static [Function]) -> Result<(), Code> {
+    functions.iter().try_for_each(|function| {
+        let flags = c::SQLITE_DETERMINISTIC * c_int::from(function.is_deterministic);
+        let data = ptr::from_ref(function).cast_mut().cast::<c_void>();
+        let finish = function.finish.map(|_| x_finish as unsafe extern "C" fn(_));
+        let (name, count) = (function.name.as_ptr(), function.argument_count);
+        // SAFETY: the caller vouches for SQLite; name and user data live as long as the program.
+        Code::check(unsafe { c::tidemark_add_function(name, count, flags, data, x_call, finish) })
+    })
 }
 
 /// Adds functions to an open connection.
@@ -171,8 +214,46 @@ impl Call<'_> {
                 return Err(Failure::NoMemory);
             }
             let length = usize::try_from(c::sqlite3_value_bytes(value)).unwrap_or(0);
+            self.handled.update(|it| it + length);
             Ok(Some(slice::from_raw_parts(text, length)))
         }
+    }
+
+    /// Returns an argument as `CAST(… AS REAL)` does.
+    pub(super) fn real(&self, index: usize) -> f64 {
+        // SAFETY: the value lives during the call, and reading it as a number leaves its bytes in place.
+        unsafe { c::sqlite3_value_double(self.values[index]) }
+    }
+
+    /// Charges memory to the statement until the call ends.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), Failure> {
+        let (reserved, memory) = &self.reserved;
+        reserved.update(|it| it.saturating_add(bytes));
+        self.handled.update(|it| it.saturating_add(bytes));
+        memory
+            .grow_to(reserved.get())
+            .then_some(())
+            .ok_or(Failure::NoMemory)
+    }
+
+    /// Returns room for a result of this length, if a value may have it.
+    pub(super) fn buffer(&self, length: usize) -> Result<Vec<u8>, Failure> {
+        if length > self.value_bytes_max() {
+            return Err(Failure::TooLong);
+        }
+        self.reserve(length)?;
+        Ok(Vec::with_capacity(length))
+    }
+
+    /// Runs `work` on the state of the aggregate's present group. Only an aggregate may call this, and always with one type.
+    pub(super) fn with_state<T: Any + Default + Send, R>(
+        &self,
+        work: impl FnOnce(&mut T) -> R,
+    ) -> Result<R, Failure> {
+        // SAFETY: the call is an aggregate's. The state is not borrowed otherwise, because no caller nests this method.
+        let state = unsafe { state_of(self.context) }.ok_or(Failure::NoMemory)?;
+        let state = state.get_or_insert_with(|| Box::new(Box::<T>::default()));
+        Ok(work(state.downcast_mut().expect("one type of state")))
     }
 
     /// Like [`Call::bytes`], up to the first zero byte, where SQLite's own functions on texts stop too.
@@ -252,6 +333,9 @@ impl Call<'_> {
                     c::sqlite3_result_blob64(context, bytes.as_ptr().cast(), length, copied);
                 }
                 Err(Failure::TooLong) => c::sqlite3_result_error_toobig(context),
+                Err(Failure::Interrupted) => {
+                    c::sqlite3_result_error_code(context, c::SQLITE_INTERRUPT);
+                }
                 Err(Failure::NoMemory) => c::sqlite3_result_error_nomem(context),
                 Err(Failure::Message(message)) => {
                     let length = c_int::try_from(message.len()).unwrap_or(c_int::MAX);
@@ -283,8 +367,65 @@ unsafe extern "C" fn x_call(
         };
         (&*c::sqlite3_user_data(context).cast::<Function>(), values)
     };
-    let call = Call { context, values };
-    let ran = catch_unwind(AssertUnwindSafe(|| call.finish((function.run)(&call))));
+    run_call(
+        function,
+        function.run,
+        context,
+        values,
+        function.finish.is_none(),
+    );
+}
+
+/// SQLite calls this once for each group, also if the statement has failed.
+unsafe extern "C" fn x_finish(context: *mut c::sqlite3_context) {
+    // SAFETY: the user data comes from `add_to_all`, which passes this callback only for an aggregate.
+    unsafe {
+        let function = &*c::sqlite3_user_data(context).cast::<Function>();
+        if let Some(finish) = function.finish {
+            run_call(function, finish, context, &[], true);
+        }
+        drop(state_of(context).and_then(Option::take));
+    }
+}
+
+/// Returns the place of an aggregate's state, or `None` if there is no memory for it.
+///
+/// # Safety
+///
+/// The context is that of a running call of an aggregate, and nothing else borrows its state.
+unsafe fn state_of<'c>(context: *mut c::sqlite3_context) -> Option<&'c mut Option<Box<AuxData>>> {
+    // SAFETY: SQLite fills the place with zeros at first, which is `None`, and aligns it to eight bytes.
+    unsafe {
+        c::sqlite3_aggregate_context(context, 8)
+            .cast::<Option<Box<AuxData>>>()
+            .as_mut()
+    }
+}
+
+fn run_call(
+    function: &Function,
+    run: Run,
+    context: *mut c::sqlite3_context,
+    values: &[*mut c::sqlite3_value],
+    has_result: bool,
+) {
+    let call = Call {
+        context,
+        values,
+        reserved: Default::default(),
+        handled: Cell::new(0),
+    };
+    let ran = catch_unwind(AssertUnwindSafe(|| {
+        let result = run(&call);
+        // SAFETY: the context lives during the call.
+        if call.handled.get() > UNCHECKED_BYTES_MAX
+            && unsafe { c::tidemark_is_interrupted(context) } != 0
+        {
+            call.finish(Err(Failure::Interrupted));
+        } else if has_result || result.is_err() {
+            call.finish(result);
+        }
+    }));
     if ran.is_err() {
         // Report a panic as an ordinary SQL error. SQLITE_INTERNAL would be treated as a storage failure.
         let name = function.name.to_string_lossy();

@@ -7,8 +7,8 @@ use std::ptr;
 use tidemark_libsql as c;
 
 use super::connection::initialize;
-use super::math;
 use super::result_code::Code;
+use super::{math, series};
 
 /// An ordinary SQLite connection, closed when dropped.
 #[derive(Debug)]
@@ -28,6 +28,7 @@ impl PlainConnection {
             let opened = c::sqlite3_open_v2(name.as_ptr(), &mut plain.0, flags, vfs);
             Code::check(opened)?;
             math::add_to(plain.0)?;
+            series::add_to(plain.0)?;
         }
         Ok(plain)
     }

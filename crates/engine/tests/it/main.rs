@@ -43,6 +43,7 @@ mod rules;
 mod scripts;
 mod shared_connections;
 mod sqld_functions;
+mod sqlean_functions;
 mod stale_schemas;
 mod stored_results;
 mod support;

@@ -7,8 +7,8 @@ use std::{mem, ptr};
 use tidemark_libsql as c;
 
 use super::memory_limit;
-use crate::ffi::Code;
 use crate::ffi::double_quotes::x_log;
+use crate::ffi::{Code, function_call, sqlean};
 
 /// Bytes of padding after each allocation, hidden from SQLite. When FTS5 merges row ids for a prefix it writes up to 8 bytes past its
 /// buffer, if some of them are negative (CVE-2026-119373; fixed in SQLite 3.54.0).
@@ -80,10 +80,12 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
         }
         assert_eq!(c::tidemark_libsql_is_patched(), 1);
         let code = c::sqlite3_initialize();
-        if code == c::SQLITE_OK {
-            crate::ffi::clock::wrap();
+        if code != c::SQLITE_OK {
+            return code;
         }
-        code
+        crate::ffi::clock::wrap();
+        let added = (sqlean::SETS.into_iter()).try_for_each(|it| function_call::add_to_all(it));
+        added.map_or_else(|code| code.0, |()| c::SQLITE_OK)
     });
     Code::check(*code)
 }

@@ -112,7 +112,9 @@ pub(crate) struct FunctionMemory(Cell<c_int>);
 impl FunctionMemory {
     /// Grows the charge to `bytes` in total. Returns false if the budget is exhausted.
     pub(crate) fn grow_to(&self, bytes: usize) -> bool {
-        let more = c_int::try_from(bytes).unwrap_or(c_int::MAX) - self.0.get();
+        let Ok(more) = c_int::try_from(bytes).map(|it| it - self.0.get()) else {
+            return false;
+        };
         let is_taken = take(more);
         if is_taken {
             self.0.set(self.0.get() + more);
@@ -123,7 +125,9 @@ impl FunctionMemory {
 
 impl Drop for FunctionMemory {
     fn drop(&mut self) {
-        take(-self.0.get());
+        if self.0.get() != 0 {
+            take(-self.0.get());
+        }
     }
 }
 

@@ -5,6 +5,8 @@
 //!
 //! SQLite passes the registered lower-case name, however the SQL spells it.
 
+use crate::ffi::is_sqlean_function;
+
 /// The function by which libSQL runs `ALTER COLUMN`.
 pub(super) const ALTER_COLUMN: &str = "libsql_alter_column";
 
@@ -195,9 +197,9 @@ pub(super) fn is_permitted(name: &str) -> bool {
     PERMITTED.binary_search(&name).is_ok() || is_sqld_function(name)
 }
 
-/// Whether sqld adds this function to libSQL. D1's limits refuse such a function.
+/// Whether sqld or Turso adds this function to libSQL. D1's limits refuse such a function.
 pub(crate) fn is_sqld_function(name: &str) -> bool {
-    SQLD_FUNCTIONS.binary_search(&name).is_ok()
+    SQLD_FUNCTIONS.binary_search(&name).is_ok() || is_sqlean_function(name)
 }
 
 /// Returns `name` if it is an FTS5 function whose first argument is the table. That argument evaluates to a cursor number, and a

@@ -7,6 +7,7 @@
 use tidemark_libsql as c;
 
 use super::Action;
+use crate::ffi::is_sqlean_function;
 
 /// What the time of a statement's slowest virtual machine step is proportional to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -64,6 +65,9 @@ impl StepCost {
         let Some(name) = name else {
             return Self::default();
         };
+        if action.code == c::SQLITE_FUNCTION && is_sqlean_function(name) {
+            return Self::Argument;
+        }
         let found = COSTS.binary_search_by_key(&name, |(known, _)| known);
         found.map_or_else(|_| Self::default(), |at| COSTS[at].1)
     }
