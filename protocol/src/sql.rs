@@ -17,8 +17,8 @@ pub use self::head::{
     only_reads,
 };
 
-/// The names of SQLite's aggregate functions, sorted for binary search.
-pub const AGGREGATES: [&str; 12] = [
+/// The names of all aggregate functions, sorted for binary search.
+pub const AGGREGATES: [&str; 25] = [
     "avg",
     "count",
     "group_concat",
@@ -27,10 +27,23 @@ pub const AGGREGATES: [&str; 12] = [
     "jsonb_group_array",
     "jsonb_group_object",
     "max",
+    "median",
     "min",
+    "percentile",
+    "percentile_25",
+    "percentile_75",
+    "percentile_90",
+    "percentile_95",
+    "percentile_99",
+    "stddev",
+    "stddev_pop",
+    "stddev_samp",
     "string_agg",
     "sum",
     "total",
+    "var_pop",
+    "var_samp",
+    "variance",
 ];
 
 /// The kind of a SQL token.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use tidemark_engine::{Control, Limits, Options, ReadError};
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_protocol::Value;
+use tidemark_protocol::sql::AGGREGATES;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::support::{Node, Random, Rows, statement, with};
@@ -55,6 +56,16 @@ fn the_examples_of_the_manual_hold() {
             row[3]
         );
     }
+}
+
+/// The guard against too many aggregates, and the check of named statements, know an aggregate by this list.
+#[test]
+fn every_aggregate_is_listed() {
+    let sql = "SELECT group_concat(DISTINCT name ORDER BY name) FROM pragma_function_list
+        WHERE type = 'a' OR (type = 'w' AND name IN (SELECT value FROM json_each(?)))";
+    let listed = Value::Text(serde_json::json!(AGGREGATES).to_string());
+    let found = Node::new().try_read(&[with(sql, vec![listed])]).unwrap();
+    assert_eq!(found.1.text(), AGGREGATES.join(","));
 }
 
 #[test]
