@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tidemark_catalogue::Catalogue;
-use tidemark_protocol::attributes::{Attributes, Restrictions};
+use tidemark_protocol::attributes::{Attributes, DatabaseAccess, Restrictions};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, DatabaseId, Epoch, LocalId, Position};
 use tokio::sync::Notify;
@@ -68,6 +68,8 @@ pub(crate) struct Demand {
 
 /// The age after which a database's attributes are fetched again, when a request depends on them.
 const ATTRIBUTES_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+/// That age for a suspended database. A source does not name the end of a suspension to a replica that has missed it.
+const SUSPENSION_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A copy that may be read.
 pub(crate) struct ReadableCopy {
@@ -126,7 +128,11 @@ impl Demand {
         let table = self.table.read();
         let held = table.of_uuid(uuid)?;
         let (id, value) = (held.id(), select(&held.listing.entry.attributes));
-        if held.checked.elapsed() >= ATTRIBUTES_AGE_MAX {
+        let age_max = match held.listing.entry.attributes.restrictions.access {
+            DatabaseAccess::Full => ATTRIBUTES_AGE_MAX,
+            DatabaseAccess::Read | DatabaseAccess::None => SUSPENSION_AGE_MAX,
+        };
+        if held.checked.elapsed() >= age_max {
             drop(table);
             self.queue_refresh(id, |held| held.checked = Instant::now());
         }

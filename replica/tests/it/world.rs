@@ -345,6 +345,7 @@ pub fn first_value(answer: &Answer) -> serde_json::Value {
 /// A request to [`DB`].
 pub fn request(sql: &str, read: ReadContract) -> Execute {
     Execute {
+        tables: None,
         database: DB.uuid_if_first(),
         statements: vec![Statement {
             sql: sql.to_owned(),

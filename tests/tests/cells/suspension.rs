@@ -153,6 +153,7 @@ async fn a_suspension_that_began_while_a_replica_was_down_ends_there_too() {
     replica.kill();
     run("db edit t-1 --access none").await;
     replica.start();
+    replica.ready().await;
     assert_eq!(write(&service.cells.voters[0][0], &root).await.status, 200);
     holds(&service, &tenant, [403, 403], "suspended").await;
     run("db edit t-1 --access full").await;
@@ -180,7 +181,7 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
                 .query("t-1", "SELECT count(*) AS plans FROM plans");
             let query = query.bookmark("first-unconstrained");
             let sent = query.header("authorization", &format!("Bearer {token}"));
-            sent.send().await.unwrap()
+            sent.send().await
         };
         let has_plans = async |replica: &Node, count: u32| {
             let wanted = [
@@ -188,7 +189,7 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
                 r#""served_by_primary":false"#,
             ];
             wait::soon("the replica has the write", async || {
-                let text = read(replica, root).await.text;
+                let text = read(replica, root).await.ok()?.text;
                 wanted.iter().all(|it| text.contains(it)).then_some(())
             })
             .await;
@@ -205,7 +206,7 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
             ..Claims::default()
         };
         let token = service.key.sign(&claims);
-        assert_eq!(read(replica, &token).await.status, 200);
+        assert_eq!(read(replica, &token).await.unwrap().status, 200);
         let line = if is_revoked {
             "token revoke lost"
         } else {
@@ -222,7 +223,7 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
         }
         replica.start();
         has_plans(replica, 3).await;
-        assert_eq!(read(replica, &token).await.status, status);
+        assert_eq!(read(replica, &token).await.unwrap().status, status);
     }
 }
 
