@@ -16,7 +16,7 @@ use tidemark_rows::literal;
 
 use crate::later::{REPLACED, UNSEEN};
 use crate::plan::{Entry, TablePlan, Version};
-use crate::values::differ;
+use crate::values::{differ, loose_hash};
 
 /// Values, each with the index of its present column.
 pub(crate) type Assignments<'v> = Vec<(usize, ValueRef<'v>)>;
@@ -78,7 +78,9 @@ pub(crate) fn decide<'v>(
                 true => "the inserted row was deleted since, and another has its key",
                 false => "the inserted row was changed since",
             };
-            with(Action::Delete, is_changed.then_some(reason))
+            let rebuilt = changed_by_rebuild(table, entry, present);
+            let reason = is_changed.then_some(reason).or(rebuilt.as_deref());
+            with(Action::Delete, reason)
         }
         (None, ..) => Decision::default(),
         (Some(before), after, None) => {
@@ -113,6 +115,12 @@ pub(crate) fn decide<'v>(
                     });
                 }
             }
+            if !assignments.is_empty()
+                && (conflict.is_none() || !overwrites(mark))
+                && let Some(reason) = changed_by_rebuild(table, entry, present)
+            {
+                return with(Action::Update(assignments), Some(&reason));
+            }
             Decision {
                 action: (!assignments.is_empty()).then_some(Action::Update(assignments)),
                 conflict,
@@ -132,4 +140,27 @@ pub(crate) fn decide<'v>(
             )
         },
     }
+}
+
+/// Returns the conflict of a row that a rebuild may have replaced. One of its values differs, although nothing has written it.
+fn changed_by_rebuild(
+    table: &TablePlan,
+    entry: &Entry<'_>,
+    present: &Version<'_>,
+) -> Option<String> {
+    let after = entry.after.as_ref().filter(|_| table.may_be_rebuilt)?;
+    let columns = &table.now.layout.columns;
+    let successors = (table.successors.iter())
+        .filter_map(|(then, name)| Some((*then, columns.iter().position(|it| it.name == *name)?)));
+    let (_, now) = table.writable().chain(successors).find(|(then, now)| {
+        let (kept, value) = (after.values[*then], present.values[*now]);
+        entry.marks[1 + then] == 0
+            && (entry.before.as_ref()).is_none_or(|it| !differ(it.values[*then], kept))
+            && differ(kept, value)
+            && loose_hash([kept]) != loose_hash([value])
+    })?;
+    let name = quoted(&columns[now].name);
+    Some(format!(
+        "a later migration has changed {name}, so another row may have this key now"
+    ))
 }

@@ -1,7 +1,8 @@
 //! Follows the rows and tables of a plan through the transactions after it, and marks what they change.
 //!
 //! A row's present values cannot show that a value was changed and changed back, or that a key was deleted and used again. The
-//! marks do. A rebuild reports all rows as new, so it sets no marks: the present values then decide.
+//! marks do. A rebuild reports all rows as new, so it sets no marks: the present values then decide. A value that
+//! differs without a mark was changed by a rebuild, which may have given the key to another row.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +44,8 @@ struct Step {
     rebuilt: Vec<usize>,
     /// Those in which it has renamed columns.
     renamed: Vec<usize>,
+    /// The names of the tables that it may have dropped and created alike, which looks like updates of their rows.
+    may_be_rebuilt: Vec<String>,
 }
 
 impl Follower {
@@ -67,7 +70,7 @@ impl Follower {
             true => schema_version(new)?.wrapping_sub(schema_version(old)?) as usize,
             false => 0,
         };
-        let (mut renamed, mut may_be_rebuilt) = (Vec::new(), false);
+        let (mut renamed, mut may_be_rebuilt) = (Vec::new(), Vec::new());
         if statements > 0 {
             let schemas = [&*Object::all_of(old)?, &*Object::all_of(new)?];
             let [olds, news] = schemas.map(|all| BTreeSet::from_iter(all.iter().map(|it| &it.sql)));
@@ -77,7 +80,9 @@ impl Follower {
             }
             // Dropping something and making it again takes two statements, and may leave the schema as it was.
             let visible = alterations::visible_statements(schemas[0], schemas[1]);
-            may_be_rebuilt = statements >= visible + 2;
+            if statements >= visible + 2 {
+                may_be_rebuilt = alterations::possibly_rebuilt(schemas[0], schemas[1], statements);
+            }
             if statements >= visible + alterations::remaking_statements(schemas[0], schemas[1]) + 2
             {
                 self.check_last_columns(old, written, schemas)?;
@@ -88,10 +93,11 @@ impl Follower {
             unseen: if is_seen { 0 } else { UNSEEN },
             rebuilt: Vec::new(),
             renamed,
+            may_be_rebuilt,
         };
         let Self { plan, decoder, .. } = self;
         plan.later_transactions += 1;
-        (plan.parents.iter_mut()).for_each(|it| it.begin_transaction(may_be_rebuilt));
+        (plan.parents.iter_mut()).for_each(|it| it.begin_transaction(&step.may_be_rebuilt));
         decode(
             |sink| decoder.advance(old, new, written.iter().copied(), sink),
             |change| {
@@ -245,10 +251,12 @@ impl Step {
         let mut marks = plan.file.bytes()[offset..][..=table.columns.len()].to_vec();
         marks[0] |= self.unseen | before.map_or(REPLACED, |_| CHANGED);
         let (mut others, mut changed_others) = (0, 0);
+        let may_be_rebuilt = is_among(&table.now.name, &self.may_be_rebuilt);
+        table.may_be_rebuilt |= may_be_rebuilt;
         for (then, now) in table.writable() {
             let is_changed =
                 before.is_some_and(|it| values::differ(it.values[now], row.values[now]));
-            if is_changed {
+            if is_changed && (table.updated[then] || !may_be_rebuilt) {
                 marks[1 + then] |= self.unseen | CHANGED;
             }
             if !table.updated[then] && !table.now.layout.key.contains(&now) {
@@ -269,14 +277,21 @@ impl TablePlan {
     fn rebuild(&mut self, new: &Table, keeps_places: bool) -> Result<(), Failure> {
         let olds = std::mem::replace(&mut self.now, new.clone()).layout.columns;
         let news = &new.layout.columns;
-        for column in self.columns.iter_mut().filter(|_| !keeps_places) {
-            let Some(name) = column.map(|at| &olds[at].name) else {
+        let is_new = |name: &str| !olds.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+        self.may_be_rebuilt |= !keeps_places;
+        for (then, column) in self.columns.iter_mut().enumerate() {
+            let Some(at) = column.filter(|_| !keeps_places) else {
                 continue;
             };
+            let name = &olds[at].name;
             *column = news
                 .iter()
                 .position(|it| it.name.eq_ignore_ascii_case(name));
-            self.lost.extend(column.is_none().then(|| name.clone()));
+            if column.is_none() {
+                self.lost.push(name.clone());
+                let successor = news.get(at).filter(|it| is_new(&it.name));
+                (self.successors).extend(successor.map(|it| (then, it.name.clone())));
+            }
         }
         self.is_gone = false;
         if self.needs_rowids() {
@@ -289,11 +304,7 @@ impl TablePlan {
             return Err(refusal(&new.name, "it was rebuilt since with another key"));
         }
         // A deleted row can do without a dropped column, but a new name may be that column's.
-        let has_new_name = news.iter().any(|new| {
-            !olds
-                .iter()
-                .any(|old| old.name.eq_ignore_ascii_case(&new.name))
-        });
+        let has_new_name = news.iter().any(|it| is_new(&it.name));
         for (at, column) in self.then.layout.columns.iter().enumerate() {
             let is_needed = self.updated[at] || (self.has_deleted_rows && has_new_name);
             if self.columns[at].is_none() && is_needed && !column.is_generated {

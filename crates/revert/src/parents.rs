@@ -11,7 +11,7 @@ use tidemark_rows::{Change, Pages, Row, Table};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::decoding::{read_tables, table_of};
-use crate::schema::Reference;
+use crate::schema::{Reference, is_among};
 use crate::values;
 
 /// The memory of a key in a hash table that grows.
@@ -61,9 +61,9 @@ impl Parent {
         }
     }
 
-    pub(crate) fn begin_transaction(&mut self, may_be_rebuilt: bool) {
+    pub(crate) fn begin_transaction(&mut self, may_be_rebuilt: &[String]) {
         self.name_before.clone_from(&self.reference.table);
-        self.may_be_rebuilt = may_be_rebuilt;
+        self.may_be_rebuilt = is_among(&self.name_before, may_be_rebuilt);
     }
 
     /// Notes a change of the transaction that began at the state `old`.

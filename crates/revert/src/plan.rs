@@ -45,6 +45,10 @@ pub(crate) struct TablePlan {
     pub(crate) columns: Vec<Option<usize>>,
     /// The last names of the columns of `then` that were dropped since.
     pub(crate) lost: Vec<String>,
+    /// A later transaction may have rebuilt the table.
+    pub(crate) may_be_rebuilt: bool,
+    /// The columns of `then` whose place a rebuild has given to a new name, each with that name.
+    pub(crate) successors: Vec<(usize, String)>,
     pub(crate) fate: Fate,
     /// A later transaction has dropped the table.
     pub(crate) is_gone: bool,
@@ -196,6 +200,8 @@ impl TablePlan {
             now: table.clone(),
             columns: (0..count).map(Some).collect(),
             lost: Vec::new(),
+            may_be_rebuilt: false,
+            successors: Vec::new(),
             fate: Fate::Kept,
             is_gone: false,
             has_unseen_change: false,

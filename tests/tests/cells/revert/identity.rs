@@ -16,7 +16,7 @@ const CLEAR: &str = "UPDATE t SET note = NULL";
 
 /// Each case has the schema, the mistake, the later transactions, and the words of the refusal.
 #[rustfmt::skip]
-const REFUSED: [[&str; 4]; 31] = [
+const REFUSED: [[&str; 4]; 34] = [
     [FAMILY, "DELETE FROM c WHERE p = 2", STRANGER, "whose key another row has now"],
     [FAMILY, "UPDATE c SET p = 1", STRANGER, "whose key another row has now"],
     [FAMILY, "DROP TABLE c", STRANGER, "whose key another row has now"],
@@ -31,6 +31,9 @@ const REFUSED: [[&str; 4]; 31] = [
     [BY_NAME, "DELETE FROM c", "ALTER TABLE p RENAME name TO n; UPDATE p SET n = 'b'; INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
     [PRICES, CLEAR, "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
     [PRICES, "DELETE FROM t", "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
+    [PRICES, "UPDATE t SET price = 0", "DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, price, note); INSERT INTO t VALUES (1, 0, 'x'), (2, 0, 'y'), (3, 0, 'z')", "another row may have this key"],
+    [PRICES, CLEAR, "CREATE TABLE n (id INTEGER PRIMARY KEY, added, price, note); INSERT INTO n SELECT 4 - id, 0, price, note FROM t|DROP TABLE t|ALTER TABLE n RENAME TO t", "another row may have this key"],
+    [PRICES, CLEAR, "CREATE TABLE n (id INTEGER PRIMARY KEY, cost, note); INSERT INTO n SELECT 4 - id, price, note FROM t|DROP TABLE t|ALTER TABLE n RENAME TO t", "another row may have this key"],
     [BY_NAME, "DROP TABLE c", "DROP INDEX names", "foreign key mismatch"],
     [PRICES, DELETE, "ALTER TABLE t DROP note|ALTER TABLE t ADD note", "cannot be matched"],
     [FAMILY, "DROP TABLE c", "ALTER TABLE log RENAME line TO text", r#"triggers use "log""#],
@@ -133,7 +136,8 @@ async fn children_return_to_a_parent_that_was_rebuilt_with_its_rows() {
     const REBUILD: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, added, name); INSERT INTO n (id, name) SELECT * FROM p|DROP TABLE p|ALTER TABLE n RENAME TO p";
     let cells = start().await;
     let renames = "ALTER TABLE p RENAME TO q|ALTER TABLE q RENAME TO p";
-    for (at, later) in [REBUILD, &REBUILD.replace('|', ";"), renames]
+    let elsewhere = "CREATE TABLE scratch (a); DROP TABLE scratch; UPDATE p SET name = 'new'";
+    for (at, later) in [REBUILD, &REBUILD.replace('|', ";"), renames, elsewhere]
         .into_iter()
         .enumerate()
     {
