@@ -39,6 +39,8 @@ pub enum ForeignKeysPragma {
     Off,
     /// The request has also written, and so may have copied a table before the leader knew of the PRAGMA.
     OffWithWrites,
+    /// The text with the PRAGMA was rolled back, so a table that the client takes for copied may not be.
+    OffInFailedText,
 }
 
 /// The values of SQLite's functions of the same names.

@@ -31,6 +31,8 @@ pub(super) enum ForeignKeys {
     Off,
     /// Other statements have followed.
     OffAndUsed,
+    /// The text with the PRAGMA has failed.
+    OffAndFailed,
     On,
 }
 
@@ -94,6 +96,7 @@ impl Stream<'_> {
             }
             // A transaction that was begun after the PRAGMA uses it.
             _ if self.state.open.is_some() => return Ok(()),
+            ForeignKeys::OffAndFailed => ForeignKeysPragma::OffInFailedText,
             ForeignKeys::Off | ForeignKeys::OffAndUsed if self.wrote => {
                 ForeignKeysPragma::OffWithWrites
             }

@@ -320,8 +320,10 @@ impl<'r> Stream<'r> {
             if is_at_beginning {
                 self.state.keyless = !enforced;
             }
-            if is_at_beginning || !enforced {
-                self.foreign_keys.set(enforced);
+            if !enforced {
+                self.foreign_keys = ForeignKeys::OffAndFailed;
+            } else if is_at_beginning {
+                self.foreign_keys.set(true);
             }
         }
     }

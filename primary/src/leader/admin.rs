@@ -183,9 +183,8 @@ impl Leader<'_> {
         let is_listed = attributes.has_foreign_keys_off(token);
         let are_on = pragma == ForeignKeysPragma::On;
         if !are_on {
-            let has_written = pragma == ForeignKeysPragma::OffWithWrites;
             let (pragmas, sender) = (&self.context.earlier_pragmas, (self.term, database, token));
-            pragmas.turn_off(sender, is_listed, has_written);
+            pragmas.turn_off(sender, is_listed, pragma);
         }
         let (tag, now_ms, off) = (
             token.to_string(),

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use tidemark_engine::EarlierPragma;
-use tidemark_protocol::connection_state::TokenTag;
+use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
 use tidemark_protocol::{LocalId, Term};
 
 /// The most PRAGMAs that a node remembers. The oldest is forgotten first.
@@ -34,10 +34,13 @@ impl EarlierPragmas {
     }
 
     /// Notes an `OFF`. The copies since a listed token's earlier `OFF` still count, and so do those of the PRAGMA's own request.
-    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool, has_written: bool) {
-        let pragma = match is_listed || has_written {
-            true => self.get(sender),
-            false => EarlierPragma::new(true),
+    pub(crate) fn turn_off(&self, sender: Sender, is_listed: bool, sent: ForeignKeysPragma) {
+        let pragma = if sent == ForeignKeysPragma::OffInFailedText {
+            EarlierPragma::new(false)
+        } else if is_listed || sent == ForeignKeysPragma::OffWithWrites {
+            self.get(sender)
+        } else {
+            EarlierPragma::new(true)
         };
         self.insert(sender, pragma).renew();
     }

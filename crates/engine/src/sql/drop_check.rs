@@ -132,7 +132,8 @@ impl Sql {
             true => format!(
                 "this transaction is refused: {harm}. Your token has sent PRAGMA foreign_keys=OFF on another connection, which \
                  counts for a minute, at one leader, and for one drop of each table that INSERT … SELECT has copied, not a trigger. \
-                 To keep these rows, begin the rebuild again with that PRAGMA. If they should go, first send PRAGMA foreign_keys=ON"
+                 To keep these rows, begin the rebuild again with that PRAGMA and copy with INSERT … SELECT, or use one connection. \
+                 If they should go, first send PRAGMA foreign_keys=ON"
             ),
             false => format!(
                 "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF on the same \

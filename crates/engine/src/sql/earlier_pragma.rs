@@ -10,7 +10,7 @@
 //! | was copied, and dropped once since. That drop may have been rolled back. | in doubt | in doubt |
 //! | was read by a trigger or an `UPDATE`, which may have copied it | in doubt | in doubt |
 //! | is not known to have been copied, but an earlier leader may have seen that, or a trigger has inserted rows | in doubt | in doubt |
-//! | resembles one that the token has created and filled, as by a program that copies the rows itself | in doubt | in doubt |
+//! | resembles a newer one, which a program may have filled itself, or before the PRAGMA | in doubt | in doubt |
 //! | was not copied | as usual | as usual |
 //!
 //! A drop in doubt is refused if it costs rows of another table ([`super::drop_check`]). A copy counts even if it is rolled back,
@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::sql::{Head, Verb, head};
+use tidemark_protocol::sql::{Verb, head};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::authorizer::StatementFacts;
-use super::table_drops::{Step, texts};
+use super::table_drops::{Step, count_rows, texts};
 use crate::ffi::{Code, Connection};
 
 /// How long the PRAGMA counts after it was sent, or after the last copy or drop for which it counted.
@@ -35,9 +35,10 @@ const RECENT_MAX: Duration = Duration::from_secs(60);
 /// The most names that are kept. After that, any table may have been copied.
 const NAMES_MAX: usize = 4096;
 /// What tools add to a table's name for its successor.
-const SUCCESSOR_WORDS: [&str; 5] = ["", "new", "tmp", "temp", "copy"];
-const OTHER_TABLES: &CStr =
-    c"SELECT lower(name) FROM sqlite_schema WHERE type = 'table' AND lower(name) != ?1";
+const SUCCESSOR_WORDS: [&str; 6] = ["", "new", "tmp", "temp", "copy", "v"];
+/// The ordinary tables, newest first.
+const TABLES: &CStr = c"SELECT lower(name) FROM sqlite_schema
+    WHERE type = 'table' AND rootpage > 0 AND name != ?1 AND name NOT GLOB 'sqlite_*' ORDER BY rowid DESC";
 const COLUMNS: &CStr = c"SELECT lower(name) FROM pragma_table_info(?1, 'main')";
 
 /// What a leader knows of one token's `PRAGMA foreign_keys=OFF`. Clones share it.
@@ -52,15 +53,8 @@ struct State {
     copied: BTreeMap<u64, bool>,
     /// How often the token has sent the PRAGMA.
     renewals: u64,
-    /// The tables that it has created, by the hashes of their names.
-    created: BTreeMap<u64, Created>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Created {
-    /// The value of `renewals` at the time. All tables of a dump share it.
-    renewals: u64,
-    is_filled: bool,
+    /// The value of `renewals` when it created a table, by the hash of the name. All tables of a dump share that value.
+    created: BTreeMap<u64, u64>,
 }
 
 /// How a statement runs.
@@ -113,7 +107,14 @@ impl EarlierPragma {
         let (step, mut state) = (Step::of(sql), self.0.lock());
         let read_indirectly = facts.read_indirectly.as_slice();
         state.knows_all_copies &= !facts.trigger_inserts;
-        state.note_created(head(sql));
+        if let (Verb::Create, Some(table)) = (head(sql).verb, head(sql).table()) {
+            let renewals = state.renewals;
+            state.note_created(&table.name, renewals);
+        } else if let Step::Rename { from, to } = &step
+            && let Some(renewals) = state.created.remove(&hash(from))
+        {
+            state.note_created(to, renewals);
+        }
         let known = |table: &str| state.copied.get(&hash(table)).copied();
         match step {
             Step::Copy(copy) if head(sql).action() != Verb::Update => {
@@ -133,32 +134,41 @@ impl EarlierPragma {
     }
 }
 
-/// Whether the token has created and filled a table that may take the place of `table`. That has the name which tools give to a
-/// successor, or else most of its columns, and did not come with it in one dump.
+/// Whether a table with rows may take the place of `table`. It has the name which tools give to a successor. Or it is newer, did not
+/// come with `table` in one dump, and resembles it.
 fn has_successor(
     table: &str,
-    created: &BTreeMap<u64, Created>,
+    created: &BTreeMap<u64, u64>,
     connection: &Connection,
 ) -> Result<bool, Code> {
-    if !created.values().any(|it| it.is_filled) {
-        return Ok(false);
-    }
     let (own, columns) = (
         created.get(&hash(table)),
         texts(connection, COLUMNS, table)?,
     );
-    for name in texts(connection, OTHER_TABLES, table)? {
-        let Some(other) = created.get(&hash(&name)).filter(|it| it.is_filled) else {
-            continue;
-        };
+    let names = texts(connection, TABLES, "")?;
+    let Some(own_place) = names.iter().position(|it| it == table) else {
+        return Ok(false);
+    };
+    let own_rows = count_rows(connection, table)?;
+    for (place, name) in names.iter().enumerate() {
         let added = name.strip_prefix(table).or(name.strip_suffix(table));
         let added = added.map(|it| it.trim_matches(|it: char| !it.is_alphabetic()));
-        let mut shared = texts(connection, COLUMNS, &name)?;
+        let is_named_so = added.is_some_and(|it| SUCCESSOR_WORDS.contains(&it));
+        let renewals = created.get(&hash(name));
+        let is_newer = own < renewals || (own.is_none() && place < own_place);
+        if place == own_place || !(is_named_so || is_newer) {
+            continue;
+        }
+        let mut shared = texts(connection, COLUMNS, name)?;
         shared.retain(|it| columns.contains(it));
-        let is_newer = own.is_none_or(|it| it.renewals < other.renewals);
-        if added.is_some_and(|it| SUCCESSOR_WORDS.contains(&it))
-            || (is_newer && 2 * shared.len() > columns.len())
-        {
+        // More is asked of a table that the token has not created, because any schema has some that are alike.
+        let (is_own, has_most) = (renewals.is_some(), 2 * shared.len() > columns.len());
+        if !(is_named_so || is_own || has_most) {
+            continue;
+        }
+        let rows = count_rows(connection, name)?;
+        let resembles = rows == own_rows || (has_most && (is_own || place == 0));
+        if rows > 0 && (is_named_so || resembles) {
             return Ok(true);
         }
     }
@@ -189,27 +199,11 @@ impl State {
         }
     }
 
-    /// Notes that a statement has created a table, or inserted into one that the token has created.
-    fn note_created(&mut self, head: Head<'_>) {
-        let Some(name) = head.table().map(|it| hash(&it.name)) else {
-            return;
-        };
-        if head.verb == Verb::Insert {
-            self.created
-                .entry(name)
-                .and_modify(|it| it.is_filled = true);
-        } else if head.verb == Verb::Create && self.created.len() < NAMES_MAX {
-            let is_filled = self.created.get(&name).is_some_and(|it| it.is_filled);
-            let renewals = self.renewals;
-            self.created.insert(
-                name,
-                Created {
-                    renewals,
-                    is_filled,
-                },
-            );
-        } else if head.verb == Verb::Create {
-            self.knows_all_copies = false;
+    /// Notes that the token has created a table after so many PRAGMAs.
+    fn note_created(&mut self, table: &str, renewals: u64) {
+        match self.created.len() < NAMES_MAX {
+            true => drop(self.created.insert(hash(table), renewals)),
+            false => self.knows_all_copies = false,
         }
     }
 

@@ -104,7 +104,7 @@ fn the_drop_of_a_copied_table_keeps_the_rows_that_refer_to_it() {
 fn all_other_statements_have_foreign_keys() {
     for requests in [
         &[DROP][..],
-        &["INSERT INTO new (id) SELECT room + 5 FROM post", DROP],
+        &["CREATE TABLE sums AS SELECT sum(room) FROM post", DROP],
         &[COPY, "DELETE FROM room"],
         &["CREATE TABLE log (line); INSERT INTO log VALUES (1)", DROP],
         &["CREATE TABLE hall (id)", DROP],
@@ -133,6 +133,24 @@ fn a_drop_in_doubt_is_refused_if_it_costs_rows() {
             true,
             &[
                 "CREATE TABLE __new_Room (k); REPLACE INTO __new_room VALUES (1)",
+                DROP,
+            ],
+        ),
+        (
+            true,
+            true,
+            &[
+                "CREATE TABLE a (k); INSERT INTO a VALUES (1), (2)",
+                "ALTER TABLE a RENAME TO b",
+                DROP,
+            ],
+        ),
+        (true, true, &["INSERT INTO new VALUES (1, 'a')", DROP]),
+        (
+            true,
+            true,
+            &[
+                "INSERT INTO new (id) VALUES (1), (2); CREATE TABLE a (b)",
                 DROP,
             ],
         ),

@@ -88,6 +88,12 @@ async fn a_pragma_before_other_statements_counts() {
         assert_eq!(posts(leader).await, "2", "{after}");
     }
     run(node, &FILL).await;
+    text(format!("{OFF}; {COPY}; DELETE FROM missing")).await;
+    let refused = send(node, &[DROP]).await["results"][0].to_string();
+    assert!(refused.contains("on another connection"), "{refused}");
+    run(node, &[ON]).await;
+
+    run(node, &FILL).await;
     text(format!("{OFF}; BEGIN; {COPY}; COMMIT")).await;
     run_apart(node, &[DROP, RENAME, ON]).await;
     assert_eq!(posts(leader).await, "2");
