@@ -89,7 +89,7 @@ def differs(name, arguments):
         return arguments == [None]
     if name == "generate_series" and len(arguments) == 3:
         start, stop, step = oracle.execute("SELECT CAST(? AS INT), CAST(? AS INT), CAST(? AS INT)", arguments).fetchone()
-        return None not in arguments and step < 0 and stop < start
+        return step is not None and step < 0 and (None in arguments or stop < start)
     if name == "jaro_winkler":
         return len(str(arguments[0])) == 1 and str(arguments[0]) == str(arguments[1])
     if name == "decode":
