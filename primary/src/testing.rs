@@ -191,6 +191,7 @@ pub(crate) async fn database_in(
 
 pub(crate) fn request(database: LocalId, sql: &str) -> Execute {
     Execute {
+        tables: None,
         database: database.uuid_if_first(),
         statements: vec![statement(sql, [])],
 

@@ -3,6 +3,7 @@
 //! A transaction's id is the id of its first request, or else random. The commit is stored in the Raft log with that id, so if its
 //! response is lost, even a new leader can report whether it committed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,7 @@ use crate::error::Failure;
 use crate::id::{DatabaseId, RequestId};
 use crate::node::{Answer, Call};
 use crate::render::{AnswerBounds, AnswerShape, Renderer, ServedBy, ValueForm};
+use crate::table_rights::TableRights;
 use crate::value::Statement;
 
 /// One action in an interactive transaction.
@@ -59,12 +61,16 @@ pub struct Run {
     pub form: ValueForm,
     /// The state of the client's connection.
     pub connection: ConnectionState,
+    /// The tables to which the caller is limited, if any.
+    pub tables: Option<Arc<TableRights>>,
 }
 
 impl Run {
     /// Returns a renderer for the statements' results.
     pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
-        Renderer::new(self.shape, self.form, bounds, served_by).on(Some(self.connection.clone()))
+        Renderer::new(self.shape, self.form, bounds, served_by)
+            .on(Some(self.connection.clone()))
+            .limited_to(self.tables.clone())
     }
 }
 

@@ -7,6 +7,7 @@ mod results;
 mod status;
 mod traits;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ use crate::reads::Reads;
 use crate::render::{AnswerBounds, AnswerShape, Renderer, RowShape, ServedBy, Tally, ValueForm};
 use crate::retry::Retry;
 use crate::rights::Rights;
+use crate::table_rights::TableRights;
 use crate::value::Statement;
 
 /// The request context that is passed from the gateway down to SQLite: the caller's permissions, the deadline and the request id.
@@ -86,6 +88,8 @@ pub struct Execute {
     pub run_max: Option<Duration>,
     /// The state of the client's connection. `None`: it has none, and the request runs as on a new one.
     pub connection: Option<ConnectionState>,
+    /// The tables to which the caller is limited, if any.
+    pub tables: Option<Arc<TableRights>>,
 }
 
 impl Execute {
@@ -103,12 +107,15 @@ impl Execute {
             rules: Rules::Request,
             run_max: None,
             connection: None,
+            tables: None,
         }
     }
 
     /// Returns a renderer for the answer.
     pub fn renderer(&self, bounds: AnswerBounds, served_by: &ServedBy) -> Renderer {
-        Renderer::new(self.shape, self.form, bounds, served_by).on(self.connection.clone())
+        Renderer::new(self.shape, self.form, bounds, served_by)
+            .on(self.connection.clone())
+            .limited_to(self.tables.clone())
     }
 
     /// Returns the tighter of the two time limits, for error messages.
@@ -278,7 +285,7 @@ pub struct RevokedToken {
 }
 
 /// The expiry of each revoked token, by its identifier. Clones compare in constant time.
-pub type Revocations = std::sync::Arc<std::collections::BTreeMap<String, Option<u64>>>;
+pub type Revocations = Arc<std::collections::BTreeMap<String, Option<u64>>>;
 
 impl RevokedToken {
     /// The longest identifier, in bytes.

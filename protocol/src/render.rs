@@ -16,6 +16,7 @@ mod script;
 mod tests;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ pub use self::memory_limit::{AnswerMemory, counted};
 use self::meta::Meta;
 pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;
+use crate::table_rights::TableRights;
 use crate::value::ValueRef;
 use crate::{Cause, ConnectionState, Failure, FailureKind};
 
@@ -72,6 +74,11 @@ pub trait ResultSink {
 
     /// Returns the client's connection state, if any. The statements start from it, and update it if they succeed.
     fn connection(&mut self) -> Option<&mut ConnectionState> {
+        None
+    }
+
+    /// Returns the tables to which the client is limited, if any. The engine checks each statement against them.
+    fn tables(&self) -> Option<&Arc<TableRights>> {
         None
     }
 
@@ -392,6 +399,7 @@ pub struct Renderer {
     /// A value was skipped because it would have exceeded the byte limit.
     overflowed: bool,
     connection: Option<Box<ConnectionState>>,
+    tables: Option<Arc<TableRights>>,
 }
 
 impl Renderer {
@@ -422,6 +430,7 @@ impl Renderer {
             first_cell: true,
             overflowed: false,
             connection: None,
+            tables: None,
         }
     }
 
@@ -429,6 +438,13 @@ impl Renderer {
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
         self.connection = connection.map(Box::new);
+        self
+    }
+
+    /// Limits the statements to what the client may do with each table.
+    #[must_use]
+    pub fn limited_to(mut self, tables: Option<Arc<TableRights>>) -> Self {
+        self.tables = tables;
         self
     }
 
@@ -460,6 +476,10 @@ impl Renderer {
 }
 
 impl ResultSink for Renderer {
+    fn tables(&self) -> Option<&Arc<TableRights>> {
+        self.tables.as_ref()
+    }
+
     fn connection(&mut self) -> Option<&mut ConnectionState> {
         self.connection.as_deref_mut()
     }

@@ -46,6 +46,15 @@ pub const AGGREGATES: [&str; 25] = [
     "variance",
 ];
 
+/// Returns the table or view from which a full-text table takes its content, in lower case, given that table's definition. FTS5 takes
+/// any beginning of the option's name, and no other virtual table has options.
+pub fn external_content(sql: &str) -> Option<String> {
+    tokens(sql).nth(1).filter(|it| it.is("virtual"))?;
+    let words = Vec::from_iter(tokens(sql).map(|it| lower_name(it.text)));
+    let is_option = |it: &&[String]| "content".starts_with(&it[0]) && it[1] == "=";
+    Some(words.windows(3).rfind(is_option)?[2].clone()).filter(|it| !it.is_empty())
+}
+
 /// The kind of a SQL token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenKind {

@@ -1,6 +1,7 @@
 //! `tidemark token` creates keys and signed tokens, without a node, and revokes tokens.
 
 mod revocation;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -59,8 +60,8 @@ struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Database that may be read, with the past states in its history. Give a name, a UUID, or a pattern such as 'shop-*'
-    /// (repeat it, or separate by commas)
+    /// Database that may be read, with the past states in its history. Give a name, a UUID, or a pattern such as 'shop-*'.
+    /// With a table, as in shop:orders, only that is opened (repeat it, or separate by commas)
     #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     read: Vec<String>,
 
@@ -75,6 +76,11 @@ struct CreateArgs {
     /// Database that may be created, configured, verified and deleted, named as for --read
     #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     administer: Vec<String>,
+
+    /// Leave this table out of the rights on its database. The others are looked up at TIDEMARK_URL or the saved connection, and later
+    /// ones stay closed
+    #[arg(long, value_name = "DATABASE:TABLE", value_delimiter = ',', conflicts_with = "query", value_parser = tables::exception)]
+    except: Vec<(String, String)>,
 
     /// Open only the present state: no past states, restores, branches, streams of changes or embedded replicas
     #[arg(long, conflicts_with = "query")]
@@ -122,13 +128,6 @@ const PERMISSION_FLAGS: [&str; 4] = ["read", "write", "schema", "administer"];
 impl QueryArgs {
     /// Replaces the name of the database by its UUID, which the token holds.
     async fn look_up_database(&mut self) -> anyhow::Result<()> {
-        // Parse the connection settings only here, so that an invalid TIDEMARK_TOKEN does not prevent creating a new token.
-        #[derive(Parser)]
-        struct Connection {
-            #[command(flatten)]
-            nodes: crate::access::NodeArgs,
-        }
-
         // A UUID as nodes print it needs no node. Any other text may be a name, such as a hash of 32 digits.
         let is_name = |text: &&mut String| {
             !text
@@ -136,11 +135,7 @@ impl QueryArgs {
                 .is_ok_and(|it: DatabaseId| it.to_string() == **text)
         };
         if let Some(name) = self.database.as_mut().filter(is_name) {
-            let nodes = Connection::try_parse_from(["tidemark"])?.nodes;
-            let found = nodes
-                .client(LOOKUP_TIMEOUT)?
-                .describe_database(&*name)
-                .await;
+            let found = connect()?.describe_database(&*name).await;
             if found.is_ok() || name.parse::<DatabaseId>().is_err() {
                 *name = found
                     .with_context(|| format!("look up the database {name}"))?
@@ -168,12 +163,25 @@ impl QueryArgs {
     }
 }
 
+fn connect() -> anyhow::Result<tidemark_client::Client> {
+    // Parse the connection settings only here, so that an invalid TIDEMARK_TOKEN does not prevent creating a new token.
+    #[derive(Parser)]
+    struct Connection {
+        #[command(flatten)]
+        nodes: crate::access::NodeArgs,
+    }
+
+    Ok(Connection::try_parse_from(["tidemark"])?
+        .nodes
+        .client(LOOKUP_TIMEOUT)?)
+}
+
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let made = match args.command {
         Command::Key(args) => generate_key(&args)?,
         Command::Create(mut args) => {
             args.query.look_up_database().await?;
-            let NewToken { token, id } = create(args)?;
+            let NewToken { token, id } = create(args).await?;
             // This goes to standard error, so that standard output has only the token.
             note!("`tidemark token revoke` knows this token as {id}");
             token + "\n"
@@ -194,7 +202,13 @@ fn generate_key(args: &KeyArgs) -> anyhow::Result<String> {
 /// Parses one item of a list of databases. An empty one comes from a surplus comma, and [`create`] leaves it out.
 fn listed_database(text: &str) -> Result<String, String> {
     let text = text.trim();
-    match text.parse::<NamePattern>() {
+    let (database, table) = text.split_once(':').unwrap_or((text, "any"));
+    if table.is_empty() || table.contains('*') {
+        return Err(
+            "give the name of one table after the colon. For all but some, use --except".to_owned(),
+        );
+    }
+    match database.parse::<NamePattern>() {
         Err(error) if !text.is_empty() => Err(format!(
             "no database can have this name. Separate names by commas; {error}"
         )),
@@ -220,7 +234,7 @@ struct NewToken {
     id: String,
 }
 
-fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
+async fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
     let query = args.query.claim()?;
     let mut rights = BTreeMap::from([
         (Right::Read, args.read),
@@ -228,16 +242,27 @@ fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
         (Right::Schema, args.schema),
         (Right::Administer, args.administer),
     ]);
+    let administers = rights[&Right::Administer].iter().any(|it| !it.is_empty());
+    tables::leave_out(&mut rights, &args.except).await?;
+    let rules = tables::take_rules(&mut rights);
+    if administers && !rules.is_empty() {
+        bail!(
+            "a token that is limited to tables cannot have --administer, with which it could copy the others: make two tokens"
+        );
+    }
     rights.retain(|_, databases| {
         databases.retain(|it| !it.is_empty());
         !databases.is_empty()
     });
-    if rights.is_empty() && query.is_none() {
+    if rights.is_empty() && rules.is_empty() && query.is_none() {
         bail!(
             "the token has no rights: name databases with --read, --write, --schema or --administer, or use --query"
         );
     }
-    if args.template.is_some() && rights.keys().all(|it| *it == Right::Administer) {
+    if args.template.is_some()
+        && rules.is_empty()
+        && rights.keys().all(|it| *it == Right::Administer)
+    {
         bail!(
             "--template is for databases that the token may use: name them with --read, --write or --schema"
         );
@@ -258,6 +283,7 @@ fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
         None => {
             let mut members = Vec::from_iter(args.no_history.then(|| ("history", false.into())));
             members.extend(args.template.map(|name| ("template", name.into())));
+            members.extend((!rules.is_empty()).then(|| ("tables", serde_json::json!(rules))));
             key.sign_with(&claims, &members)
         }
     };
@@ -282,7 +308,10 @@ mod tests {
         let words = std::iter::once(&"token").chain(words);
         match Line::try_parse_from(words)?.args.command {
             Command::Key(args) => generate_key(&args),
-            Command::Create(args) => create(args).map(|created| created.token),
+            Command::Create(args) => {
+                let created = futures_util::FutureExt::now_or_never(create(args));
+                created.unwrap().map(|created| created.token)
+            }
             Command::Revoke(_) | Command::List(_) => unreachable!("nothing is made"),
         }
     }
@@ -313,6 +342,27 @@ mod tests {
                 &words,
                 &["--administer", "t-*", "--template", "t"],
                 "--write",
+            ),
+            (
+                &words,
+                &["--read", "shop:a", "--administer", "b"],
+                "two tokens",
+            ),
+            (&words, &["--read", "shop:*"], "--except"),
+            (
+                &words,
+                &["--read", "shop,shop:A", "--except", "shop:a"],
+                "in spite of",
+            ),
+            (
+                &words,
+                &["--read", "blog", "--except", "shop:a"],
+                "name it in --read",
+            ),
+            (
+                &words,
+                &["--read", "s*,shop", "--except", "shop:a"],
+                "in spite of",
             ),
             (&query, &["--params", "7"], "JSON array"),
             (&query, &["--params", "[{}]"], "params[0]"),

@@ -497,7 +497,9 @@ fn by_query(
         return Vec::new();
     };
     let mut queries = gateway.statistics.queries(args.hours.clone(), database);
-    queries.retain(|query| caller.rights(query.database).has(Right::Read));
+    queries.retain(|it| {
+        caller.rights(it.database).has(Right::Read) && caller.readable_tables(it.database).is_none()
+    });
     // This breaks ties, so that the order does not depend on the hash maps.
     queries.sort_by(|one, other| (&one.text, one.database).cmp(&(&other.text, other.database)));
     args.order.first(args.limit, queries, query_group)

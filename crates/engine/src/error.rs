@@ -81,6 +81,9 @@ pub enum OpenError {
     Storage(#[from] EngineError),
 }
 
+/// The code of a statement that the client's token does not allow. SQLite itself never returns it.
+pub(crate) const FORBIDDEN: &str = "SQLITE_AUTH_USER";
+
 /// SQLite, or the rules of a request, refused a statement. Nothing happened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
@@ -99,10 +102,14 @@ pub struct SqlError {
 
 impl From<SqlError> for Failure {
     fn from(error: SqlError) -> Self {
+        let kind = match error.code {
+            FORBIDDEN => FailureKind::Forbidden,
+            _ => FailureKind::Sql,
+        };
         Self {
             text: error.text,
             connection: error.connection,
-            ..Self::new(FailureKind::Sql, error.message)
+            ..Self::new(kind, error.message)
         }
     }
 }

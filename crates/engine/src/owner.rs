@@ -429,6 +429,8 @@ impl Owner {
             is_too_large: &|unwritten| is_too_large(&wal, unwritten),
             stays_open: false,
         };
+        // The script makes these tables without the check of each table's rights.
+        let rights = sink.tables().map_or(rights, |_| Rights::NONE);
         script.create_sequence_table(self.sql.connection(), rights)?;
         let ran = self.run_time_sliced(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {

@@ -84,3 +84,9 @@ pub(crate) fn keeps_writer_statistics() -> bool {
     fail_point!("sabotage::writer_statistics", |_| true);
     false
 }
+
+/// Whether to inject a fault that lets a token which is limited to tables read any table in a statement that also opens another.
+pub(crate) fn checks_one_table() -> bool {
+    fail_point!("sabotage::table_rights", |_| true);
+    false
+}

@@ -34,6 +34,7 @@ mod schema;
 mod search_caches;
 pub(crate) mod sql_buffer;
 mod table_drops;
+mod table_rights;
 mod temporary;
 mod transaction_size;
 mod vectors;
@@ -362,6 +363,8 @@ impl Sql {
         }
         self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
+        run.tables = sink.tables().cloned();
+        self.connection.keep_unused_joins(run.tables.is_some());
         if let (Some(admission), Some(token)) = (options.admission, token) {
             (run.token, run.earlier_pragma) = (Some(token), admission.earlier_pragma(token));
         }

@@ -160,6 +160,7 @@ impl Stream<'_> {
             shape: shape.into(),
             form: self.options.form,
             connection: self.connection(),
+            tables: None,
         })
     }
 

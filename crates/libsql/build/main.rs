@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::{env, fs};
 
 /// SQLite's compile-time options. They are those of `libsql-ffi`, except `SQLITE_ENABLE_MEMORY_MANAGEMENT`, with which
-/// every read takes a lock that all connections of the process share.
+/// every read takes a lock that all connections of the process share. The pre-update hook is added, which sees what a REPLACE deletes.
 const OPTIONS: &[&str] = &[
     "HAVE_USLEEP",
     "SQLITE_CORE",
@@ -24,6 +24,7 @@ const OPTIONS: &[&str] = &[
     "SQLITE_ENABLE_FTS3_PARENTHESIS",
     "SQLITE_ENABLE_FTS5",
     "SQLITE_ENABLE_LOAD_EXTENSION",
+    "SQLITE_ENABLE_PREUPDATE_HOOK",
     "SQLITE_ENABLE_RTREE",
     "SQLITE_ENABLE_STAT4",
     "SQLITE_SOUNDEX",
@@ -33,26 +34,7 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// Functions that libSQL lacks. `src/lib.rs` describes them.
-const ADDITIONS: &str = "
-int tidemark_libsql_is_patched(void){ return 1; }
-u32 tidemark_page_count(sqlite3 *db){
-  Btree *pMain = db->aDb[0].pBt;
-  return pMain->inTrans==TRANS_NONE ? 0 : btreePagecount(pMain->pBt);
-}
-int tidemark_add_function(const char *zName, int nArg, int flags, void *pUserData,
-    void (*xCall)(sqlite3_context*,int,sqlite3_value**), void (*xFinal)(sqlite3_context*)){
-  FuncDef *pDef = calloc(1, sizeof(FuncDef));
-  if( pDef==0 ) return SQLITE_NOMEM;
-  *pDef = (FuncDef){ .nArg = nArg, .funcFlags = SQLITE_FUNC_BUILTIN | SQLITE_UTF8 | (flags & SQLITE_DETERMINISTIC),
-    .pUserData = pUserData, .xSFunc = xCall, .xFinalize = xFinal, .zName = zName };
-  sqlite3InsertBuiltinFuncs(pDef, 1);
-  return SQLITE_OK;
-}
-int tidemark_is_interrupted(sqlite3_context *pCtx){
-  sqlite3 *db = sqlite3_context_db_handle(pCtx);
-  return db->xProgress!=0 && db->xProgress(db->pProgressArg)!=0;
-}
-";
+const ADDITIONS: &str = include_str!("additions.c");
 
 fn main() -> ExitCode {
     if let Err(error) = build() {

@@ -38,6 +38,43 @@ unsafe extern "C" {
     /// Calls the connection's progress handler from within a SQL function. Returns 1 if the statement must stop.
     pub fn tidemark_is_interrupted(context: *mut sqlite3_context) -> std::ffi::c_int;
 
+    /// Turns foreign keys off or on for the statements that are compiled next, and leaves all others as they are. Returns 1 if they were on.
+    pub fn tidemark_hide_foreign_keys(
+        connection: *mut sqlite3,
+        hides: std::ffi::c_int,
+    ) -> std::ffi::c_int;
+
+    /// Calls `each` whenever a compiled statement would open a table that is not temporary, or an index of it. It gets the table's
+    /// name, the flags of `build/additions.c`, and the address of the stored trigger that opens it, if any. A shadow table has the name
+    /// of its owner, a table-valued function that of its module, and a table that cannot be found an empty one.
+    pub fn tidemark_opened_tables(
+        statement: *mut sqlite3_stmt,
+        user_data: *mut std::ffi::c_void,
+        each: unsafe extern "C" fn(
+            *mut std::ffi::c_void,
+            *const std::ffi::c_char,
+            std::ffi::c_int,
+            *const std::ffi::c_void,
+        ),
+    );
+
+    /// Sets the function that SQLite calls before it changes a row. The bindings lack this part of SQLite's interface.
+    pub fn sqlite3_preupdate_hook(
+        connection: *mut sqlite3,
+        hook: Option<
+            unsafe extern "C" fn(
+                *mut std::ffi::c_void,
+                *mut sqlite3,
+                std::ffi::c_int,
+                *const std::ffi::c_char,
+                *const std::ffi::c_char,
+                i64,
+                i64,
+            ),
+        >,
+        user_data: *mut std::ffi::c_void,
+    ) -> *mut std::ffi::c_void;
+
     /// Returns 1 if this call of a SQL function must give the result of earlier releases, because a table stores such
     /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
     pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;

@@ -17,13 +17,14 @@ use tidemark_engine::{Control, ExecuteError, Owner, Stamp};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::node::SchemaEditKind;
 use tidemark_protocol::revert::RevertedTable;
+use tidemark_protocol::sql::external_content;
 use tidemark_protocol::{Failure, Rights, Transaction, ValueRef};
 
 use self::rows::TablePass;
 use crate::alterations::lacks;
 use crate::foreign_keys::ForeignKeys;
 use crate::plan::{Fate, Plan, TablePlan};
-use crate::schema::{Object, external_content, is_among};
+use crate::schema::{Object, is_among};
 use crate::session::{Result, Session, Sql};
 use crate::{Report, Resources, refusal};
 

@@ -82,14 +82,6 @@ impl Object {
     }
 }
 
-/// Returns the table or view from which a full-text table takes its content, given that table's definition.
-pub(crate) fn external_content(sql: &str) -> Option<String> {
-    let words = tokens(sql).nth(1).filter(|it| it.is("virtual"));
-    let words = Vec::from_iter(words.into_iter().flat_map(|_| tokens(sql)));
-    let option = (words.windows(3)).find(|it| it[0].is("content") && it[1].is("="))?;
-    Some(unquoted(option[2].text).into_owned()).filter(|it| !it.is_empty())
-}
-
 pub(crate) fn is_among(name: &str, names: &[String]) -> bool {
     names.iter().any(|it| it.eq_ignore_ascii_case(name))
 }

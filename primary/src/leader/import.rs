@@ -6,7 +6,7 @@ use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
 use tidemark_protocol::env::StoredFile;
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind};
+use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind, TableRights};
 
 use super::{Leader, LeaderError, Pending};
 use crate::failures::within;
@@ -16,9 +16,10 @@ impl Leader<'_> {
         &self,
         database: DatabaseId,
         file: Arc<dyn StoredFile>,
+        tables: Option<Arc<TableRights>>,
         call: Call,
     ) -> Pending<Answer> {
-        let ran = self.run_import(database, file, call).await;
+        let ran = self.run_import(database, file, tables, call).await;
         ran.unwrap_or_else(Pending::from)
     }
 
@@ -26,6 +27,7 @@ impl Leader<'_> {
         &self,
         database: DatabaseId,
         file: Arc<dyn StoredFile>,
+        tables: Option<Arc<TableRights>>,
         call: Call,
     ) -> Result<Pending<Answer>, LeaderError> {
         let deadline = Deadline::of(&call);
@@ -34,7 +36,9 @@ impl Leader<'_> {
         self.check_not_written_before(&handle, Some(request))
             .await?;
         let file = within(deadline, self.open_sql(file)).await??;
-        let written = handle.import(file, call, self.term, deadline).await;
+        let written = handle
+            .import(file, (call, tables), self.term, deadline)
+            .await;
         let pending = Pending::of_writer(handle.id(), written);
         Ok(pending.map(|written| written.into_answer(catalogue.bookmark_key(), handle.id())))
     }

@@ -19,7 +19,7 @@ use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Call, Cause, DatabaseId, Delivered, Execute, Failure, FailureKind,
-    LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq, Term, Transaction,
+    LocalId, PAGE_SIZE, PageNo, Position, RequestId, Seq, TableRights, Term, Transaction,
 };
 use tidemark_revert::{Report, Revert};
 use tokio::sync::futures::Notified;
@@ -252,12 +252,13 @@ impl DatabaseHandle {
     pub(crate) async fn import(
         &self,
         file: SqlFile,
-        call: Call,
+        (call, tables): (Call, Option<Arc<TableRights>>),
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
-        let import =
-            move |writer: &mut Writer, write| writer.import(&file, call.rights, deadline, write);
+        let import = move |writer: &mut Writer, write| {
+            writer.import(&file, (call.rights, tables), deadline, write)
+        };
         self.submit(Some(call), term, deadline, import).await
     }
 

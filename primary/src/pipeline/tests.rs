@@ -121,7 +121,7 @@ async fn retry_that_a_full_request_table_may_have_forgotten_does_not_run() {
         let sent_ms = now_ms();
         sql.call.request = Some(RequestId::from_bytes([id; 16]));
         sql.call.retry = age_ms.map(|age_ms| Retry { age_ms, sent_ms });
-        let import = Operation::Import(uuid, Arc::new(file.open().unwrap()));
+        let import = Operation::Import(uuid, Arc::new(file.open().unwrap()), None);
         let restore = Operation::Restore(uuid, past, None);
         let failure = match kind {
             "import" => primary.perform(sql.call, import).await.err(),

@@ -362,7 +362,9 @@ impl Writer {
                 ran.map(|transaction| (sink.finish(), transaction))
             }
             Rules::Script => {
-                let mut sink = ScriptRenderer::new(served_by).on(request.connection.clone());
+                let mut sink = ScriptRenderer::new(served_by)
+                    .on(request.connection.clone())
+                    .limited_to(request.tables.clone());
                 let ran =
                     owner.execute_under(rules, rights, statements, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))

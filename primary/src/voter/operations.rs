@@ -88,8 +88,8 @@ impl Primary {
             Operation::SuggestIndexes(id, sql) => read(move |leader| async move {
                 within(deadline, leader.suggest_indexes(id, sql, deadline)).await?
             }),
-            Operation::Import(id, file) => {
-                at_leader(move |leader| async move { leader.import(id, file, call).await })
+            Operation::Import(id, file, tables) => {
+                at_leader(move |leader| async move { leader.import(id, file, tables, call).await })
             }
             Operation::Export(id, options, output) => at_any_node(async move {
                 self.resources.check_rejoined()?;

@@ -120,6 +120,7 @@ pub(crate) async fn create(primary: &Primary, name: &str) -> DatabaseId {
 /// A request with defaults.
 pub(crate) fn request(database: DatabaseId, sql: &str, params: &[Value]) -> Execute {
     Execute {
+        tables: None,
         database,
         statements: vec![Statement {
             sql: sql.to_owned(),

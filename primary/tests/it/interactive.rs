@@ -82,6 +82,7 @@ pub(crate) fn begin(mode: Mode) -> Action {
 
 fn statement(sql: &str) -> Action {
     Action::Run(Run {
+        tables: None,
         statements: vec![Statement {
             sql: sql.to_owned(),
             params: vec![],

@@ -101,6 +101,7 @@ impl WatchMessage {
                 params: parse_params(&params, form, bounds)?,
             },
             precondition: None,
+            tables: None,
             payer: None,
             after: self.after,
             etag: self.etag,

@@ -10,7 +10,7 @@ use super::{Body, ETag};
 use crate::render::{Tally, ValueForm};
 use crate::{
     Bookmark, Cause, DatabaseId, Delivered, Failure, FailureKind, Freshness, OnMiss, ReadContract,
-    Statement, Why,
+    Statement, TableRights, Why,
 };
 
 /// Serves a node's cacheable reads and live queries. The caller must check permissions.
@@ -83,6 +83,8 @@ pub struct Read {
     pub statement: Statement,
     /// A statement that must succeed before the query runs. Set only for an end user's query.
     pub precondition: Option<Arc<Precondition>>,
+    /// The tables to which the caller is limited, if any.
+    pub tables: Option<Arc<TableRights>>,
     /// The form of the values in the answer.
     pub form: ValueForm,
     /// The state must not be older than what the client's session has seen.
@@ -155,6 +157,8 @@ pub struct Watch {
     pub statement: Statement,
     /// A statement that must succeed before the query runs. Set only for an end user's query.
     pub precondition: Option<Arc<Precondition>>,
+    /// The tables to which the caller is limited, if any.
+    pub tables: Option<Arc<TableRights>>,
     /// The account that is charged for CPU time. Set only for an end user's watch.
     pub payer: Option<Arc<dyn Payer>>,
     /// The first answer is at this bookmark or later.

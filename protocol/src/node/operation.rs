@@ -18,6 +18,7 @@ use crate::placement::MoveAction;
 use crate::reads::Reads;
 use crate::revert::RevertRequest;
 use crate::rights::Right;
+use crate::table_rights::TableRights;
 use crate::template::FromTemplate;
 
 /// An administrative operation: any request other than a SQL query. It runs on the leader unless noted otherwise. A variant's first
@@ -43,8 +44,9 @@ pub enum Operation {
     /// Finds indexes that improve the plan of this query, and changes nothing. Returns the `IndexAdvice`.
     SuggestIndexes(DatabaseId, String),
     /// Runs a file of UTF-8 as one transaction, by [`Rules::Script`](super::Rules::Script). The file may be larger than memory,
-    /// and does not change any more. The call must have an id. Returns the `Answer`.
-    Import(DatabaseId, Arc<dyn StoredFile>),
+    /// and does not change any more. The call must have an id. The last field has the tables to which the caller is limited.
+    /// Returns the `Answer`.
+    Import(DatabaseId, Arc<dyn StoredFile>, Option<Arc<TableRights>>),
     /// Writes the state of any node's copy as SQL text. Reads and writes continue meanwhile. Returns `Exported`.
     Export(DatabaseId, DumpOptions, DumpOutput),
     /// Writes a past state as SQL text. Returns `Exported`.
@@ -164,7 +166,7 @@ impl Operation {
             Self::Replicas(id) => (Read, Database(*id), Nothing, None),
             Self::SuggestIndexes(id, _) => (Read, Database(*id), Nothing, None),
             // Any further permissions that the file needs are checked as SQLite runs it.
-            Self::Import(id, _) => (Write, Database(*id), Nothing, Some("import")),
+            Self::Import(id, ..) => (Write, Database(*id), Nothing, Some("import")),
             Self::Export(id, ..) => (Read, Database(*id), Rows, Some("export")),
             Self::ExportPast(id, ..) => (Read, Database(*id), PastRows("reading a past state"), Some("export")),
             Self::Pull(id, wanted, _) => {

@@ -1,10 +1,13 @@
 //! The answer to a file of SQL: no rows, and one element for all its statements.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::meta::Meta;
 use super::{AnswerLimit, Rendered, ResultSink, ServedBy, StatementStatistics, Tally, json};
 use crate::connection_state::ConnectionState;
+use crate::table_rights::TableRights;
 use crate::value::ValueRef;
 
 /// Writes `[{"results":[],"success":true,"meta":{…},"num_queries":…}]`, where `meta` is the sum over all
@@ -17,6 +20,7 @@ pub struct ScriptRenderer {
     /// The output buffer. Between statements it is a complete JSON array.
     out: Vec<u8>,
     connection: Option<Box<ConnectionState>>,
+    tables: Option<Arc<TableRights>>,
 }
 
 impl ScriptRenderer {
@@ -28,6 +32,7 @@ impl ScriptRenderer {
             tally: Tally::default(),
             out: b"[]".to_vec(),
             connection: None,
+            tables: None,
         }
     }
 
@@ -35,6 +40,13 @@ impl ScriptRenderer {
     #[must_use]
     pub fn on(mut self, connection: Option<ConnectionState>) -> Self {
         self.connection = connection.map(Box::new);
+        self
+    }
+
+    /// Limits the statements to what the client may do with each table.
+    #[must_use]
+    pub fn limited_to(mut self, tables: Option<Arc<TableRights>>) -> Self {
+        self.tables = tables;
         self
     }
 
@@ -49,6 +61,10 @@ impl ScriptRenderer {
 }
 
 impl ResultSink for ScriptRenderer {
+    fn tables(&self) -> Option<&Arc<TableRights>> {
+        self.tables.as_ref()
+    }
+
     fn connection(&mut self) -> Option<&mut ConnectionState> {
         self.connection.as_deref_mut()
     }

@@ -421,7 +421,7 @@ impl Admin for Double {
     async fn perform(&self, call: Call, operation: Operation) -> Result<OperationResult, Failure> {
         Ok(match operation {
             Operation::Export(_, options, output) => self.export(options, output).await?.into(),
-            Operation::Import(database, file) => self.import(call, database, file).await?.into(),
+            Operation::Import(database, file, _) => self.import(call, database, file).await?.into(),
             Operation::Create(create) => self.create(create, call.request)?.into(),
             Operation::Delete(database) => {
                 self.delete(database, call.request)?;

@@ -63,6 +63,11 @@ pub(crate) fn tenant(id: &str) -> String {
     sign(&json!({ "sub": "tenant", "jti": id, "tidemark": { "schema": ["*"] } }))
 }
 
+/// Returns a token that may read only this table.
+pub(crate) fn for_table(table: &str) -> String {
+    sign(&json!({ "tidemark": { "tables": { "*": [{ "t": [table], "a": ["data_read"] }] } } }))
+}
+
 /// Returns a token whose first use creates `database` from `template`.
 pub(crate) fn with_template(database: &str, template: &str) -> String {
     sign(&json!({ "tidemark": { "write": [database], "template": template } }))

@@ -7,6 +7,7 @@
 
 mod column;
 mod site;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,6 +28,7 @@ const AT_ONCE: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rule {
     Rights,
+    Tables,
     ReadOnly,
     Suspension,
     SizeLimit,
@@ -55,8 +57,12 @@ impl Rule {
         match self {
             Self::Rights | Self::ReadOnly | Self::Audit => None,
             _ if kind == Open || kind == Refusal => Some("it does nothing with a database"),
+            Self::Tables if needs == "user" => Some("an app's user runs only named statements"),
             Self::Suspension if needs.contains("administer") => Some("an administrator is exempt"),
-            Self::Suspension if needs == "link" => Some("a link was authorized when it was made"),
+            Self::Suspension | Self::Tables if needs == "link" => {
+                Some("a link was authorized when it was made")
+            }
+            Self::Tables => None,
             Self::Suspension if needs == "any" => Some("it shows no content"),
             Self::Suspension => column.exception("suspension"),
             Self::SizeLimit if kind == Restore => {

@@ -218,7 +218,7 @@ fn summary(
         let pages = counted(entry.pages.into(), "page");
         lines.push(format!("wrote {pages}; its rows were not counted"));
     } else if lines.is_empty() {
-        lines.push("changed no row".to_owned());
+        lines.push("changed no row that you may read".to_owned());
     }
     lines.extend(abandoned.then(|| "(abandoned by a recovery)".to_owned()));
     lines.join("\n")

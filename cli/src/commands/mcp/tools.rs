@@ -15,6 +15,7 @@ use tidemark_client::{
     Past, Value,
 };
 use tidemark_protocol::pattern::NamePattern;
+use tidemark_protocol::table_rights::LISTING;
 
 use super::answer::{Answer, own};
 use super::own_branches::OwnBranches;
@@ -237,8 +238,21 @@ impl Tools {
             "Tables, indexes, views and triggers found: {}.",
             objects.len()
         ));
+        // Only a token that is limited to tables gets rows. A node of an earlier release may refuse the PRAGMA.
+        let rights = self.read(&uuid, LISTING, Vec::new(), at).await.ok();
+        let rights =
+            rights.and_then(|mut it| it.results.pop()?.typed::<(String, String, String)>().ok());
+        let rights = rights.map(|it| it.rows).unwrap_or_default();
+        if !rights.is_empty() {
+            answer.say("Your token is limited to some tables. You may read only those whose actions include data_read.");
+        }
         for (kind, name, sql) in objects {
-            answer.add(&json!({ "type": kind, "name": name, "sql": sql }));
+            let mut object = json!({ "type": kind, "name": name, "sql": sql });
+            if let Some((.., actions)) = rights.iter().find(|it| it.0 == name && kind != "trigger")
+            {
+                object["actions"] = json!(actions);
+            }
+            answer.add(&object);
         }
         Ok(answer.finish("Ask for one table. A query of sqlite_schema lists all names."))
     }

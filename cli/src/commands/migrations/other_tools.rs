@@ -9,6 +9,7 @@ use serde::Deserialize;
 use tidemark_migrations::file_name::{FileName, Kind, base_name, split_version};
 use tidemark_migrations::folder::Folder;
 use tidemark_migrations::layout::{CHECKSUM_SEPARATOR, MigrationFile};
+use tidemark_protocol::FailureKind;
 use tidemark_protocol::dump::quoted;
 
 use super::ledger::Ledger;
@@ -189,6 +190,11 @@ pub(super) async fn read(ledger: &Ledger, folder: &Folder) -> anyhow::Result<Vec
                 .prepare(select(&name, usual_name, key, has))
                 .all::<Row>()
                 .await;
+            let is_closed =
+                (rows.as_ref()).is_err_and(|it| it.kind() == Some(FailureKind::Forbidden));
+            if is_closed && ledger.ignores_other_tools {
+                continue;
+            }
             let rows = rows.with_context(|| format!("read the table {name}"))?.rows;
             let is_named = |row: &Row| {
                 let is_there =

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use tidemark_client::NodeStatus;
+use tidemark_protocol::table_rights::LISTING;
 
 use super::Interpreter;
 use crate::output;
@@ -29,9 +30,15 @@ impl Interpreter {
     }
 
     pub(super) async fn tables(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        let result = self
-            .run_internal(self.current_db()?.prepare(TABLES))
-            .await?;
+        // Only a token that is limited to tables gets rows. A node of an earlier release may refuse the PRAGMA.
+        let rights = self.run_internal(self.current_db()?.prepare(LISTING)).await;
+        let result = match rights.ok().filter(|it| !it.rows.is_empty()) {
+            Some(rights) => rights,
+            None => {
+                self.run_internal(self.current_db()?.prepare(TABLES))
+                    .await?
+            }
+        };
         let table = render::table(Some(&result.columns), &result.rows);
         writeln!(out, "{}", output::render_table(table))?;
         Ok(())

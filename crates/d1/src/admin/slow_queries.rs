@@ -81,15 +81,20 @@ pub(crate) async fn list(call: Call<'_>, _: Body) -> Reply {
     let step = || Step::begin(call, options.deadline);
     options.remaining()?;
     let is_part = asked.scope == Some(Scope::Node);
-    let database = if is_part && call.gateway.names.resolve(name).is_some() {
-        call.caller.require_id(name, &options)?
+    let (database, known_as) = if is_part && call.gateway.names.resolve(name).is_some() {
+        let database = call.caller.require_id(name, &options)?;
+        (
+            database,
+            call.gateway.names.name(database).unwrap_or_default(),
+        )
     } else {
         // The database's leader checks the token.
         let escaped = call.head.uri.path().rsplit('/').nth(1).unwrap_or_default();
         let path = format!("/client/v4/accounts/{ACCOUNT}/d1/database/{escaped}");
         let found: Database = ask!(step(), databases::get, &path, None).await?;
-        found.uuid
+        (found.uuid, found.name)
     };
+    (call.caller).check_reads_all(database, &known_as, "the list of slow queries")?;
     let mut list = of_this_node(call, database, hours, asked.order);
     if !is_part {
         let base = format!("/tidemark/v1/databases/{database}");

@@ -9,7 +9,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tidemark_gateway::access::{Claims, SigningKey};
 use tidemark_protocol::d1::invalid_property;
-use tidemark_protocol::{CellId, Failure, Right};
+use tidemark_protocol::table_rights::TableRule;
+use tidemark_protocol::{CellId, Failure, Right, Rights};
 use tidemark_router::forwarder::Effect;
 
 use super::databases::refuse_unsupported;
@@ -21,7 +22,7 @@ struct TokenRequest {
     #[serde(default)]
     permissions: Value,
     #[serde(default)]
-    fine_grained_permissions: Option<Vec<Value>>,
+    fine_grained_permissions: Option<Vec<TableRule>>,
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -72,15 +73,6 @@ impl Call<'_> {
                 "there is no ATTACH",
             ));
         }
-        if asked
-            .fine_grained_permissions
-            .is_some_and(|it| !it.is_empty())
-        {
-            return Err(unsupported(
-                "fine-grained permissions",
-                "a token has rights on whole databases",
-            ));
-        }
         let rights: &[Right] = match self.parameter("authorization").as_deref() {
             None | Some("full-access") => &[Right::Schema],
             Some("read-only") => &[Right::Read],
@@ -96,6 +88,17 @@ impl Call<'_> {
                 return Err(invalid_property("authorization", reason));
             }
         };
+        let mut rules = asked.fine_grained_permissions.unwrap_or_default();
+        if !rules.is_empty() && rights.contains(&Right::Administer) {
+            return Err(invalid_property(
+                "authorization",
+                "'migration' cannot be limited to tables",
+            ));
+        }
+        for rule in &mut rules {
+            rule.actions
+                .retain(|it| Rights::from(rights[0]).has(it.right()));
+        }
         let now = self.gateway.environment.clock.unix_ms() / 1000;
         let expires = self.lifetime()?.map(|seconds| now.saturating_add(seconds));
         let database = match database {
@@ -118,6 +121,8 @@ impl Call<'_> {
         }
         let id = self.gateway.forwarder.new_request_id().to_string();
         let granted = named.map_or("*".to_owned(), |(uuid, _)| uuid.to_string());
+        let whole = if rules.is_empty() { rights } else { &[] };
+        members.extend((!rules.is_empty()).then(|| ("tables", json!({ &granted: rules }))));
         let claims = Claims {
             sub: Some(named.map_or(super::GROUP, |(_, name)| name).to_owned()),
             jti: Some(id.clone()),
@@ -126,7 +131,7 @@ impl Call<'_> {
             exp: expires.into_iter().chain(self.expiry()).min(),
             // Grant by UUID, since the name may be reused for another database.
             tidemark: Some(
-                rights
+                whole
                     .iter()
                     .map(|right| (*right, vec![granted.clone()]))
                     .collect(),

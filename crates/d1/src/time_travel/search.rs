@@ -17,7 +17,7 @@ use tidemark_protocol::history_search::{
     SEARCHED_PER_REQUEST_MAX, SearchResult,
 };
 use tidemark_protocol::node::{HistoryEntry, HistoryList, HistoryQuery};
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, Operation, Position, TableAction};
 use tidemark_router::forwarder::Effect;
 
 use super::{HISTORY_LIMIT_DEFAULT, HISTORY_LIMIT_MAX, count, memory, moment};
@@ -48,6 +48,7 @@ pub(crate) async fn search(call: Call<'_>, body: Body) -> Reply {
     let search = &parse(call.parameters()?)?;
     call.at_leader(Effect::Reads, |options| async move {
         let database = call.require_id(&options)?;
+        (search.table.iter()).try_for_each(|it| call.caller.check_table(database, it))?;
         let mut search = search.clone();
         loop {
             let mut memory = memory::for_answer(call.gateway, database, Work::HISTORY);
@@ -121,6 +122,7 @@ async fn find(
     memory.grow(listed.iter().map(HistoryEntry::memory_bytes).sum())?;
     let (mut found, time) = (SearchResult::default(), Deadline::after(COUNTING_TIME));
     let mut rest = &listed[..listed.len().min(search.search)];
+    let open = call.caller.readable_tables(database);
     let (mut found_bytes, mut has_enough) = (0, false);
     while !rest.is_empty() && !has_enough {
         let countable = if query.schema_only {
@@ -145,7 +147,10 @@ async fn find(
         (part, rest) = rest.split_at(countable.max(1));
         for entry in part {
             found.searched += 1;
-            let tables = counts.remove(&entry.bookmark.claimed());
+            let mut tables = counts.remove(&entry.bookmark.claimed());
+            if let Some((tables, open)) = tables.as_mut().zip(open.as_ref()) {
+                tables.retain(|it| open.allows(&it.0, TableAction::DataRead));
+            }
             if !search.matches_counts(entry, tables.as_ref().map(|all| all.iter().map(|it| it.1))) {
                 continue;
             }

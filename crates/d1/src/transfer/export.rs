@@ -195,7 +195,10 @@ pub(crate) async fn export(call: Call<'_>, body: axum::body::Body) -> Reply {
             state.exports.named(database, &at, BootInstant::now())
         }
     };
-    let status = gateway.transfers.poll(EXPORTS, job, &call.options).await?;
+    let status = gateway
+        .transfers
+        .poll(EXPORTS, job, caller, &call.options)
+        .await?;
     Ok(show(status))
 }
 
@@ -218,6 +221,7 @@ fn begin(
     let Ok(job) = state.exports.begin(database, (), at, BootInstant::now()) else {
         return Ok(Err(Busy));
     };
+    state.exports.set_table_tag(job, caller.table_tag());
     state.exports.add_message(job, "Starting export...");
     drop(state);
     let (gateway, caller) = (Arc::clone(gateway), caller.detach());

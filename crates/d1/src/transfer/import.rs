@@ -169,7 +169,10 @@ pub(crate) async fn import(call: Call<'_>, body: axum::body::Body) -> Reply {
             }
         }
     };
-    let status = gateway.transfers.poll(IMPORTS, job, &call.options).await?;
+    let status = gateway
+        .transfers
+        .poll(IMPORTS, job, call.caller, &call.options)
+        .await?;
     Ok(report::status(Kind::Import, status))
 }
 
@@ -253,6 +256,7 @@ fn begin(
     let Ok(job) = state.imports.begin(database, etag, at, now) else {
         return Ok(StartOutcome::Busy);
     };
+    state.imports.set_table_tag(job, call.caller.table_tag());
     state.imports.add_message(job, "Starting import...");
     drop(state);
     transfers.expire_later(upload.expires);
@@ -413,7 +417,7 @@ async fn execute(
     if let Some(warning) = warning {
         warn(warning);
     }
-    let import = Operation::Import(database, Arc::new(file));
+    let import = Operation::Import(database, Arc::new(file), None);
     let answer = caller
         .run(import, Deadline::after(deadline), Some(request), retry)
         .await?;

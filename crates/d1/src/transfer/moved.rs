@@ -36,7 +36,7 @@ pub(super) async fn poll<K: PartialEq, R: Clone + Send>(
     let (transfers, options) = (&call.gateway.transfers, &call.options);
     let poll = |database| {
         let job = jobs(&mut transfers.state.lock()).named(database, at, BootInstant::now());
-        transfers.poll(jobs, job, options)
+        transfers.poll(jobs, job, call.caller, options)
     };
     if call.head.headers.contains_key(OWN_JOBS) {
         let work = |_| async {

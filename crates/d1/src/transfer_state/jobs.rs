@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use tidemark_gateway::access::Owner;
 use tidemark_host::BootInstant;
 use tidemark_protocol::{Bookmark, DatabaseId};
 
@@ -43,6 +44,8 @@ struct Job<K, R> {
     at: String,
     unread: Vec<String>,
     polled: BootInstant,
+    /// Identifies the rights of the token that began the job, if that has rules for tables.
+    table_tag: Option<Owner>,
     end: Option<End<R>>,
 }
 
@@ -135,9 +138,21 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
             at,
             unread: Vec::new(),
             polled: now,
+            table_tag: None,
             end: None,
         });
         Ok(JobId { database, number })
+    }
+
+    pub(crate) fn set_table_tag(&mut self, id: JobId, tag: Option<Owner>) {
+        if let Some(job) = self.get(id) {
+            job.table_tag = tag;
+        }
+    }
+
+    /// Whether a token may see a job. One that is limited to tables sees only those of tokens with the same rights.
+    pub(crate) fn is_open_to(&mut self, id: JobId, tag: Option<Owner>) -> bool {
+        tag.is_none() || self.get(id).is_some_and(|it| it.table_tag == tag)
     }
 
     /// Whether any job of the database runs.

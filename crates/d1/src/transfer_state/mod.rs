@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::transfer::spool::SpoolFile;
 use tidemark_gateway::transfer::{LONG_POLL_TIMEOUT, TransferResources};
@@ -84,8 +85,10 @@ impl Transfers {
         &self,
         jobs: JobsOf<K, R>,
         job: Option<JobId>,
+        caller: &Caller<'_>,
         options: &RequestOptions,
     ) -> Result<Option<JobStatus<R>>, Failure> {
+        let job = job.filter(|it| jobs(&mut self.state.lock()).is_open_to(*it, caller.table_tag()));
         let Some(job) = job else { return Ok(None) };
         let until = BootInstant::now() + LONG_POLL_TIMEOUT.min(options.remaining()? / 2);
         let mut ended = self.ended.subscribe();

@@ -8,6 +8,7 @@ mod page_cache;
 mod schema_memory;
 mod sharing;
 mod stored_results;
+mod tables;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
@@ -40,6 +41,7 @@ pub(super) use self::memory::initialize;
 pub(crate) use self::memory_limit::{
     FunctionMemory, NoMemory, refusal, refuse, take_memory_growth,
 };
+pub(crate) use self::tables::OpenedTable;
 
 const OPEN_FLAGS: c_int =
     c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;

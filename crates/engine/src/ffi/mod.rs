@@ -37,7 +37,7 @@ mod write_back;
 pub(crate) use c_string::tail;
 pub(crate) use clock::{sleep_a_millisecond, take_clock_was_read};
 pub(crate) use connection::{
-    Connection, FunctionMemory, NoMemory, ProgressHook, StopReason, refusal, refuse,
+    Connection, FunctionMemory, NoMemory, OpenedTable, ProgressHook, StopReason, refusal, refuse,
     take_memory_growth,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;

@@ -24,7 +24,7 @@ pub(crate) enum Step {
 /// A compiled statement. Finalised when dropped.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    raw: *mut c::sqlite3_stmt,
+    pub(super) raw: *mut c::sqlite3_stmt,
     /// The callbacks' context: a statement may outlive its connection's handle.
     context: Arc<Context>,
     /// Boxed: each request moves its statement out of the cache and back.

@@ -15,6 +15,7 @@ use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEY
 use tidemark_protocol::{Right, Rules};
 
 use super::run::Run;
+use super::table_rights::{TableCheck, listing_of};
 use super::{Access, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
@@ -150,6 +151,15 @@ impl Sql {
                 let is_allowed = run.options.rights.has(Right::Administer);
                 self.purpose.is_migration |= is_allowed && value.as_deref().is_none_or(is_on);
                 NO_OP.to_owned()
+            }
+            Pragma::TableRights => {
+                let connection = &self.connection;
+                let listing = run
+                    .tables
+                    .as_ref()
+                    .map(|rights| TableCheck { connection, rights }.listing());
+                let listing = listing.unwrap_or_else(|| Ok(listing_of(&[])));
+                text(listing.map_err(|code| engine_error(connection, code, "list the tables"))?)
             }
             Pragma::DataVersion => {
                 // A transaction keeps the snapshot whose number it has seen.

@@ -36,7 +36,7 @@ impl Sql {
         // Check even for a cached statement, which may expand views through `pragma_table_info`.
         self.check_view_memory()?;
         sink.begin_text();
-        let prepared = match run.describe_only {
+        let prepared = match run.describe_only || run.tables.is_some() {
             true => None,
             false => self.cached.take(text.sql),
         };
@@ -225,6 +225,7 @@ impl Sql {
             && is_only
             && kept
             && !run.describe_only
+            && run.tables.is_none()
             && prepared.bytes() <= CACHED_PROGRAM_BYTES_MAX
         {
             self.cached.put(text.sql, prepared);
@@ -244,6 +245,7 @@ impl Sql {
         let prepare = || {
             let known = StatementFacts {
                 pragma: head.verb == Verb::Pragma,
+                actions: run.tables.as_ref().map(|_| Vec::new()),
                 ..StatementFacts::default()
             };
             take_double_quoted_strings();

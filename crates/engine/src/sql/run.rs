@@ -1,16 +1,18 @@
 //! Checks one compiled statement against the client's permissions, steps through it, and reports to the sink.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use tidemark_protocol::connection_state::{FOREIGN_KEYS, QUERY_ONLY, TokenTag};
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
-use tidemark_protocol::{PAGE_SIZE, Right, Rules, Value, ValueRef};
+use tidemark_protocol::{PAGE_SIZE, Right, Rules, TableRights, Value, ValueRef};
 
 use super::alter_table::Alteration;
 use super::earlier_pragma::EarlierPragma;
 use super::errors::{error_with_code, failure, own_error};
 use super::kept_values::KeptValues;
 use super::schema::SchemaChange;
+use super::table_rights::{TableCheck, Watched, forbidden};
 use super::{
     Access, PendingStatistics, RunError, RunOptions, Sql, like_guard, search_caches, view_depth,
 };
@@ -57,6 +59,8 @@ pub(super) struct Run<'a> {
     pub(super) token: Option<TokenTag>,
     /// The client's token has turned foreign keys off on another connection.
     pub(super) earlier_pragma: Option<EarlierPragma>,
+    /// The tables to which the client is limited, if any.
+    pub(super) tables: Option<Arc<TableRights>>,
 }
 
 impl RunOptions<'_> {
@@ -85,6 +89,7 @@ impl<'a> Run<'a> {
             kept: KeptValues::default(),
             token: None,
             earlier_pragma: None,
+            tables: None,
         }
     }
 
@@ -150,6 +155,7 @@ impl Sql {
         if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
+        let watched = self.check_tables(prepared, run, statement)?;
         // EXPLAIN needs no parameter values. SQLite treats missing ones as NULL.
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
@@ -221,13 +227,24 @@ impl Sql {
         let started = Instant::now();
         let connection = &self.connection;
         let changes_rows = !is_read_only && rows && !schema;
-        let stepped = connection.with_counters(changes_rows, trigger_calls_changes, || {
-            let mut step_all = || self.step_all(prepared, params, run, statement, sink);
-            match vacuum {
-                true => connection.with_vacuum_allowed(step_all),
-                false => step_all(),
-            }
+        let (stepped, overstepped) = connection.watch_rows(&watched, || {
+            connection.with_counters(changes_rows, trigger_calls_changes, || {
+                let mut step_all = || self.step_all(prepared, params, run, statement, sink);
+                match vacuum {
+                    true => connection.with_vacuum_allowed(step_all),
+                    false => step_all(),
+                }
+            })
         });
+        if let Some((table, action)) = overstepped {
+            // The statement cannot be undone alone. This fails only if its own error has ended the transaction already.
+            let _ = connection.run_internal(c"ROLLBACK");
+            return Err(forbidden(&action.refusal(table), statement));
+        }
+        // A reader outside a transaction may have met a newer schema. Its rows have not left the node yet.
+        if run.tables.is_some() && is_read_only && prepared.was_recompiled() {
+            self.check_tables(prepared, run, statement)?;
+        }
         let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());
         self.rows_read = self.rows_read.saturating_add(rows_read);
@@ -328,6 +345,21 @@ impl Sql {
         sink.end_statement(&statistics)?;
         self.connection.reserve_answer(sink)?;
         Ok(())
+    }
+
+    /// Refuses a statement that the client's token does not allow on its tables.
+    fn check_tables(
+        &self,
+        prepared: &Prepared,
+        run: &Run<'_>,
+        statement: usize,
+    ) -> Result<Watched, RunError> {
+        let (connection, Some(rights)) = (&self.connection, &run.tables) else {
+            return Ok(Watched::new());
+        };
+        let _account = connection.open_account();
+        let checked = TableCheck { connection, rights }.check(prepared);
+        checked.map_err(|failure| forbidden(&failure, statement))
     }
 
     /// Refuses a statement that created too long a chain of views, or a corrupt vector index. Either could crash SQLite.

@@ -18,6 +18,7 @@ use tidemark_protocol::{Position, Rules, Statement, Value, ValueRef};
 
 use self::dump::Dump;
 pub use self::file::{FileError, SqliteFile};
+pub(crate) use self::plan::KEEP_HIGHEST;
 use self::schema::SchemaReader;
 use crate::database::{Database, read_error};
 use crate::error::{ExportError, ReadError};

@@ -47,6 +47,7 @@ mod sqlean_functions;
 mod stale_schemas;
 mod stored_results;
 mod support;
+mod table_rights;
 mod temporary;
 mod tries;
 mod vectors;

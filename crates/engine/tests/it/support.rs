@@ -9,7 +9,7 @@ use tidemark_engine::{
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::render::{AnswerLimit, ResultSink, StatementStatistics};
 use tidemark_protocol::{
-    ConnectionState, LocalId, Position, Seq, Statement, Transaction, Value, ValueRef,
+    ConnectionState, LocalId, Position, Seq, Statement, TableRights, Transaction, Value, ValueRef,
 };
 
 /// The result of one statement.
@@ -28,6 +28,7 @@ pub(crate) struct Rows {
     pub(crate) resets: usize,
     pub(crate) rows_max: Option<u64>,
     pub(crate) connection: Option<ConnectionState>,
+    pub(crate) tables: Option<Arc<TableRights>>,
 }
 
 impl Rows {
@@ -57,6 +58,9 @@ impl Rows {
 impl ResultSink for Rows {
     fn connection(&mut self) -> Option<&mut ConnectionState> {
         self.connection.as_mut()
+    }
+    fn tables(&self) -> Option<&Arc<TableRights>> {
+        self.tables.as_ref()
     }
     fn begin_statement(&mut self) {
         self.statements.push(StatementOutput::default());

@@ -53,11 +53,11 @@ export function showPlace(): void {
   const { page, table, database: name } = address();
   const title = table ?? [...links].find((link) => link.dataset.page === page)?.textContent;
   document.title = [title, name, cluster.here?.region, "Tidemark"].filter(Boolean).join(" · ");
-  const item = ({ name, kind }: Table) => {
+  const item = ({ name, kind, closed }: Table) => {
     const target = href({ page: "tables", database: database(), table: name });
     const link = el("a", { href: target, title: name, "aria-current": name === table && "page" });
     link.append(icon(kind === "view" ? "view" : "table"), el("span", {}, name));
-    if (kind !== "table") link.append(el("small", {}, kind));
+    if (closed || kind !== "table") link.append(el("small", {}, closed ? "closed" : kind));
     return el("li", {}, link);
   };
   const wanted = search.value.toLowerCase();

@@ -37,6 +37,8 @@ export interface Table {
   name: string;
   /** A shadow table holds the data of a virtual one. */
   kind: "table" | "view" | "virtual" | "shadow";
+  /** The token is limited to other tables. */
+  closed: boolean;
   /** These statements create it, its indexes and its triggers. */
   definitions: string[];
   columns: Column[];
@@ -86,6 +88,8 @@ export function cascadeWarning(tables: Table[], table: Table): string {
 
 /** Reads the schema of the state that `state` asks for. */
 export async function schema(database: string, state: RunOptions): Promise<Table[]> {
+  // A node of 0.4.0 refuses this PRAGMA, and has no tokens that are limited to tables.
+  const rights = run(database, "PRAGMA table_rights", state).catch(() => null);
   const { results } = await run(database, TABLES, state);
   const [names = [], columns = [], indexes = [], references = [], definitions = []] = results.map(
     (result) => result.results?.rows ?? [],
@@ -95,11 +99,16 @@ export async function schema(database: string, state: RunOptions): Promise<Table
     tables.set(name, {
       name: String(name),
       kind: type as Table["kind"],
+      closed: false,
       definitions: [],
       columns: [],
       indexes: [],
       references: [],
     });
+  }
+  for (const [name = null, , actions] of (await rights)?.results[0]?.results?.rows ?? []) {
+    const table = tables.get(name);
+    if (table) table.closed = !String(actions).includes("data_read");
   }
   addColumns(tables, columns);
   for (const [table = null, name, unique, partial, origin, column] of indexes) {

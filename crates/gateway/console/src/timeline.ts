@@ -101,7 +101,7 @@ function rowsText({ tables, pages, schema }: Entry): string {
     return `${name}: ${texts.join(", ") || "changed"}`;
   });
   if (changes.length > 0 || schema.length > 0) return firstFew(changes);
-  return tables ? "changed no row" : `wrote ${counted(pages, "page")}; its rows were not counted`;
+  return tables ? "changed no row that you may read" : `wrote ${counted(pages, "page")}; its rows were not counted`;
 }
 
 function item(entry: Entry): HTMLElement {

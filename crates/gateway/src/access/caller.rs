@@ -1,7 +1,7 @@
 //! Authorization. A `Caller` wraps the node for one request, and checks the token's permissions on each call.
 //!
 //! A handler cannot skip a check, as it has no other way to run statements ([`sql`]), perform operations ([`operations`]), list
-//! databases ([`lists`]) or resolve their names ([`names`]).
+//! databases ([`lists`]) or resolve their names ([`names`]). A token may be limited to some [`tables`].
 
 mod lists;
 mod names;
@@ -9,6 +9,7 @@ mod operations;
 mod read_only;
 mod restrictions;
 mod sql;
+mod tables;
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,6 +6,7 @@
 //! - `"history": false`: the token cannot read past states.
 //! - `"template"`: the token's databases are created from this template on first use.
 //! - `"generation"`: the token stops working when its database's tokens are rotated past this number.
+//! - `"tables"`: maps database names or patterns to rules for their tables, in the form of Turso's claim `perm`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,24 +14,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use tidemark_apps::User;
 use tidemark_protocol::pattern::NamePattern;
-use tidemark_protocol::{DatabaseId, Right, Rights};
+use tidemark_protocol::table_rights::TableRule;
+use tidemark_protocol::{DatabaseId, Right, Rights, TableAction, TableRights};
 
 use super::Owner;
 use super::query_claim::QueryGrant;
 
 /// A pattern matches UUIDs only if it has this many hex digits. A shorter one, such as `*db*`, would match by chance.
 const UUID_DIGITS_MIN: usize = 8;
-
-/// The actions that Turso's fine-grained permissions allow on a table.
-const TURSO_ACTIONS: [&str; 7] = [
-    "data_read",
-    "data_add",
-    "data_update",
-    "data_delete",
-    "schema_add",
-    "schema_update",
-    "schema_delete",
-];
 
 /// The claims of a token that Tidemark issues. Fractional times are rounded up when parsed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -118,6 +109,8 @@ struct OwnClaim {
     history: Option<bool>,
     template: Option<String>,
     generation: Option<u32>,
+    #[serde(default)]
+    tables: BTreeMap<String, Vec<TableRule>>,
     #[serde(flatten)]
     rights: BTreeMap<Right, Vec<String>>,
 }
@@ -152,7 +145,11 @@ struct Scope {
 /// What a token allows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Grants {
+    /// The rights on whole databases.
     rights: Vec<(Databases, Rights)>,
+    tables: Vec<(Databases, TableRule)>,
+    /// Identifies the rights of a token that has rules for tables.
+    pub(super) table_tag: Option<Owner>,
     /// Whether the token may also read past states.
     pub(super) allows_history: bool,
     /// The template from which the token's databases are created on first use.
@@ -166,7 +163,7 @@ pub(crate) struct Grants {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Databases {
+pub(super) enum Databases {
     All,
     Named(String),
     Like(NamePattern),
@@ -195,30 +192,68 @@ impl PresentedClaims {
 
     /// Parses the claim `tidemark.query`, if the token has it.
     pub(super) fn query(&self) -> Option<Result<QueryGrant, String>> {
-        let OwnClaim { query, rights, .. } = self.tidemark.as_ref()?;
+        let OwnClaim {
+            query,
+            rights,
+            tables,
+            ..
+        } = self.tidemark.as_ref()?;
         let query = query.as_ref()?;
         Some(match rights.keys().next() {
             Some(right) => Err(format!("the right '{right}' may not stand beside it")),
+            None if !tables.is_empty() => {
+                Err("rules for tables may not stand beside it".to_owned())
+            }
             None => QueryGrant::parse(query),
         })
     }
 
-    /// Returns the name of a Turso claim that limits the token to some tables or actions, which Tidemark cannot enforce.
-    pub(super) fn fine_grained_claim(&self) -> Option<&str> {
-        let mut others = self.others.iter().filter(|_| self.tidemark.is_none());
-        let found = others.find(|(name, value)| match name.as_str() {
-            "perm" => !value.is_null(),
-            "permissions" => names_an_action(value),
-            _ => false,
-        });
-        found.map(|(name, _)| name.as_str())
+    /// Returns the token's rules for tables, or why a node cannot enforce them.
+    pub(super) fn table_rules(&self) -> Result<Vec<(Databases, TableRule)>, String> {
+        if let Some(own) = &self.tidemark {
+            // An administrator could copy a database, or mint a token for all of it.
+            if !own.tables.is_empty() && own.rights.contains_key(&Right::Administer) {
+                return Err(
+                    "a token with rules for tables may not have the right 'administer'".to_owned(),
+                );
+            }
+            let of_database = |(name, rules): (&String, &Vec<TableRule>)| {
+                Vec::from_iter(rules.iter().map(|it| (Databases::like(name), it.clone())))
+            };
+            return Ok(own.tables.iter().flat_map(of_database).collect());
+        } else if self.others.get("permissions").is_some_and(names_an_action) {
+            return Err("Turso's actions must be in the claim perm, not in permissions".to_owned());
+        }
+        let Some(claim) = self.others.get("perm").filter(|it| !it.is_null()) else {
+            return Ok(Vec::new());
+        };
+        let rules = Vec::<TableRule>::deserialize(claim)
+            .map_err(|error| format!("its claim perm is invalid: {error}"))?;
+        let mut all = Vec::new();
+        for (databases, rights) in self.rights() {
+            for mut rule in rules.iter().cloned() {
+                rule.actions.retain(|it| rights.has(it.right()));
+                all.push((databases.clone(), rule));
+            }
+        }
+        match all.is_empty() {
+            true => Err("its claim perm allows nothing".to_owned()),
+            false => Ok(all),
+        }
     }
 
     pub(crate) fn grants(&self) -> Grants {
         let history = self.tidemark.as_ref().and_then(|own| own.history);
         let issued = self.others.get("iat").and_then(serde_json::Value::as_f64);
+        let (rights, tables) = match self.table_rules() {
+            // Our own rules add to the token's rights, and Turso's take their place.
+            Ok(tables) if tables.is_empty() || self.tidemark.is_some() => (self.rights(), tables),
+            tables => (Vec::new(), tables.unwrap_or_default()),
+        };
         Grants {
-            rights: self.rights(),
+            table_tag: (!tables.is_empty()).then(|| Owner::of(&format!("{rights:?} {tables:?}"))),
+            rights,
+            tables,
             allows_history: history.unwrap_or(true),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
             generation: self.tidemark.as_ref().and_then(|own| own.generation),
@@ -266,7 +301,9 @@ impl PresentedClaims {
 /// Whether a `permissions` claim names a Turso action. Other issuers use that claim for unrelated purposes.
 fn names_an_action(claim: &serde_json::Value) -> bool {
     let text = claim.to_string();
-    TURSO_ACTIONS.iter().any(|action| text.contains(action))
+    TableAction::ALL
+        .iter()
+        .any(|action| text.contains(&action.to_string()))
 }
 
 impl Grants {
@@ -277,6 +314,8 @@ impl Grants {
             // Allows cached results of past states. The GET handler itself refuses to compute uncached ones.
             allows_history: true,
             template: None,
+            tables: Vec::new(),
+            table_tag: None,
             generation: None,
             app: None,
             issued_ms: 0,
@@ -293,6 +332,8 @@ impl Grants {
             rights: vec![(Databases::Named(user.database.clone()), right.into())],
             allows_history: false,
             template: template.map(str::to_owned),
+            tables: Vec::new(),
+            table_tag: None,
             generation: None,
             app: Some(user.app.name.clone()),
             issued_ms: user.issued_ms,
@@ -311,7 +352,7 @@ impl Grants {
 
     /// Returns the names and UUIDs of the databases, or `None` if a grant has a pattern.
     pub(crate) fn names(&self) -> Option<Vec<&str>> {
-        let names = self.rights.iter().map(|(databases, _)| match databases {
+        let names = self.all().map(|(databases, _)| match databases {
             Databases::Named(name) => Some(name.as_str()),
             Databases::All | Databases::Like(_) => None,
         });
@@ -325,8 +366,10 @@ impl Grants {
         database: DatabaseId,
         name: impl FnOnce() -> Cow<'a, str>,
     ) -> Rights {
-        let mut grants = self.rights.iter();
-        if grants.all(|(databases, _)| *databases == Databases::All) {
+        if self
+            .all()
+            .all(|(databases, _)| *databases == Databases::All)
+        {
             return self.everywhere();
         }
         let name = name();
@@ -338,9 +381,7 @@ impl Grants {
 
     /// Whether a grant can match a UUID.
     pub(crate) fn can_match_uuid(&self) -> bool {
-        self.rights
-            .iter()
-            .any(|(databases, _)| databases.may_be_id())
+        self.all().any(|(databases, _)| databases.may_be_id())
     }
 
     /// Returns the permissions that apply to every name that a pattern can match.
@@ -366,9 +407,31 @@ impl Grants {
         self.where_granted(|it| it.has_name(name))
     }
 
+    /// Returns what the token may do with each table of a database.
+    pub(super) fn on_tables(&self, database: DatabaseId, name: &str) -> TableRights {
+        let uuid = database.to_string();
+        let has = |it: &Databases| it.has_name(name) || it.has(&uuid);
+        let whole = self.rights.iter().filter(|it| has(&it.0));
+        let rules = self.tables.iter().filter(|it| has(&it.0)).map(|it| &it.1);
+        TableRights::new(whole.fold(Rights::NONE, |all, it| all.and(it.1)), rules)
+    }
+
+    /// Returns each grant with its rights, which those of a rule for tables then limit.
+    fn all(&self) -> impl Iterator<Item = (&Databases, Rights)> {
+        let whole = self
+            .rights
+            .iter()
+            .map(|(databases, rights)| (databases, *rights));
+        whole.chain(
+            self.tables
+                .iter()
+                .map(|(databases, rule)| (databases, rule.rights())),
+        )
+    }
+
     fn where_granted(&self, is_granted: impl Fn(&Databases) -> bool) -> Rights {
-        let matching = self.rights.iter().filter(|(it, _)| is_granted(it));
-        matching.fold(Rights::NONE, |rights, (_, more)| rights.and(*more))
+        let matching = self.all().filter(|(it, _)| is_granted(it));
+        matching.fold(Rights::NONE, |rights, (_, more)| rights.and(more))
     }
 }
 

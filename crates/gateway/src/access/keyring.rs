@@ -58,8 +58,8 @@ pub(crate) struct SignedToken {
     grants: Arc<Grants>,
     /// The token's only query, or what is wrong with that claim.
     query: Option<Arc<Result<QueryGrant, String>>>,
-    /// The name of a claim with permissions that a node cannot enforce.
-    fine_grained_claim: Option<Arc<str>>,
+    /// What is wrong with its rules for tables.
+    invalid_rules: Option<Arc<str>>,
     audience: Option<Arc<Audience>>,
     /// The times when the token becomes valid and when it expires, in milliseconds since 1970.
     from_ms: u64,
@@ -180,7 +180,7 @@ impl SignedToken {
             )),
             grants: Arc::new(grants),
             query: query.map(Arc::new),
-            fine_grained_claim: presented.fine_grained_claim().map(Arc::from),
+            invalid_rules: presented.table_rules().err().map(Arc::from),
             audience: presented.aud.clone().map(Arc::new),
             from_ms: presented.nbf.map_or(0, NumericDate::unix_ms),
             until_ms: presented.exp.map_or(u64::MAX, NumericDate::unix_ms),
@@ -203,11 +203,8 @@ impl SignedToken {
     pub(super) fn check_claims(&self) -> Result<(), Failure> {
         let text = if let Some(Err(reason)) = self.query.as_deref() {
             format!("The token's claim tidemark.query is invalid: {reason}")
-        } else if let Some(claim) = &self.fine_grained_claim {
-            format!(
-                "The token has Turso's permissions for single tables and actions (claim {claim}), which Tidemark cannot \
-                 enforce: use a token with rights on whole databases"
-            )
+        } else if let Some(reason) = &self.invalid_rules {
+            format!("The token's permissions for single tables cannot be enforced: {reason}")
         } else {
             return Ok(());
         };

@@ -47,13 +47,16 @@ pub(super) type Transaction = (DatabaseId, RequestId);
 pub(super) struct Holder {
     pub(super) owner: Owner,
     pub(super) rights: Rights,
+    /// Identifies the rights of a token that has rules for tables.
+    pub(super) table_tag: Option<Owner>,
 }
 
 impl Holder {
     fn may_replace(self, former: Self) -> bool {
         let keeps = |right| self.rights.has(right) || !former.rights.has(right);
         let content = [Right::Read, Right::Write, Right::Schema];
-        self.owner == former.owner && content.into_iter().all(keeps)
+        let keeps_tables = self.table_tag.is_none() || self.table_tag == former.table_tag;
+        self.owner == former.owner && keeps_tables && content.into_iter().all(keeps)
     }
 }
 
@@ -149,6 +152,7 @@ mod tests {
         let holder = |identity| Holder {
             owner: Owner::of(identity),
             rights: Rights::ALL,
+            table_tag: None,
         };
         let (mine, other) = (holder("mine"), holder("other"));
         let (owners, mut undone) = (Owners::default(), Vec::new());
@@ -174,6 +178,7 @@ mod tests {
         let holder = Holder {
             owner: Owner::of("mine"),
             rights: Rights::ALL,
+            table_tag: None,
         };
         let owners = Owners::default();
         let noisy = (0..2 * ENTRIES_MAX).map(|number| (DatabaseId::CATALOGUE, name(number)));

@@ -124,13 +124,21 @@ async fn both_names_of_the_algorithm_pass_and_another_is_named() {
 }
 
 #[tokio::test]
-async fn token_with_permissions_for_single_tables_is_refused() {
+async fn token_whose_rules_for_tables_cannot_be_enforced_is_refused() {
     let server = start(&[]).await;
     let refused = Some("single tables");
     for (claims, refusal) in [
-        (r#"{"perm":[{"t":null,"a":["data_read"]}]}"#, refused),
+        (r#"{"perm":[{"t":null,"a":["data_read"]}]}"#, None),
         (
-            r#"{"a":"rw","id":"shop","perm":[{"t":["a"],"a":["data_add"]}]}"#,
+            r#"{"perm":[{"t":null,"a":["data_read","data_copy"]}]}"#,
+            refused,
+        ),
+        (
+            r#"{"perm":[{"t":["a"],"a":["data_read"],"rows":"own"}]}"#,
+            refused,
+        ),
+        (
+            r#"{"tidemark":{"administer":["a"],"tables":{"b":[{"t":["c"],"a":["data_read"]}]}}}"#,
             refused,
         ),
         (r#"{"p":{"rw":{"ns":["shop"]}},"perm":[]}"#, refused),

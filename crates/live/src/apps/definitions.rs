@@ -235,6 +235,7 @@ pub(super) async fn read(
         database,
         statement,
         precondition,
+        tables: None,
         form: ValueForm::Exact,
         read: options.read,
         freshness: options.freshness,

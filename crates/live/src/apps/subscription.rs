@@ -111,6 +111,7 @@ impl NamedQueries {
         self.inner.watch(Watch {
             statement,
             precondition,
+            tables: None,
             payer: Some(self.pace.meter.clone()),
             after,
             every: known.definition.every,

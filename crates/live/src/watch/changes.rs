@@ -89,6 +89,7 @@ pub(super) fn parameters(head: &Parts) -> Result<(ChangesRequest, bool), Failure
 struct StreamSpec {
     /// The client's request. Its `since` advances with each message sent.
     request: ChangesRequest,
+    credential: Credential,
     /// The bookmark from which this node can serve the stream itself instead of relaying it.
     local_from: Arc<Mutex<Option<Bookmark>>>,
 }
@@ -106,7 +107,10 @@ impl OpenSource for StreamSpec {
         let Some(changes) = &gateway.changes else {
             return Ok(None);
         };
-        Ok(match changes.open(database, self.request.clone()).await? {
+        let mut request = self.request.clone();
+        let caller = gateway.caller_of(Route::Changes, &self.credential);
+        request.tables = caller.changed_tables(database, request.tables)?;
+        Ok(match changes.open(database, request).await? {
             OpenOutcome::Stream(stream) => Some(stream),
             OpenOutcome::Forward(forward) => {
                 *self.local_from.lock() = forward.until;
@@ -141,11 +145,19 @@ impl Consumer {
         credential: Credential,
     ) -> Result<Box<Self>, Failure> {
         gateway.guard.check_changes(&credential)?;
-        request.validate()?;
+        // The cursors of such a token are for the tables that it opens, which only the source knows.
+        if gateway
+            .caller_of(Route::Changes, &credential)
+            .table_tag()
+            .is_none()
+        {
+            request.validate()?;
+        }
         let (end_signal, local_from) = Default::default();
         Ok(Box::new(Self {
             spec: StreamSpec {
                 request,
+                credential: credential.clone(),
                 local_from,
             },
             source: None,

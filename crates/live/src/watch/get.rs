@@ -157,6 +157,7 @@ impl Routable for Get<'_> {
             database,
             statement: self.query.statement.clone(),
             precondition: None,
+            tables: caller.tables(database),
             form: options.form,
             read: options.read,
             freshness: options.freshness,

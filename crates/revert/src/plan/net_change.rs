@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidemark_engine::{Spill, table_layout};
 use tidemark_protocol::dump::quoted;
+use tidemark_protocol::sql::external_content;
 use tidemark_protocol::{Failure, PageNo, ValueRef};
 use tidemark_rows::{Change, Counter, Decoder, Pages, Table};
 
@@ -12,7 +13,7 @@ use super::{Entry, Fate, Plan, ROW_BYTES, TablePlan};
 use crate::alterations::columns;
 use crate::decoding::{decode, options, read_tables, table_of};
 use crate::parents::Parent;
-use crate::schema::{Object, Reference, external_content, is_among};
+use crate::schema::{Object, Reference, is_among};
 use crate::states::{Resources, undecoded, unwritable};
 use crate::{Request, refusal, values};
 

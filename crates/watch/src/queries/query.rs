@@ -7,7 +7,9 @@ use tidemark_protocol::d1::ErrorItem;
 use tidemark_protocol::live::{Body, ETag, Precondition};
 use tidemark_protocol::render::{Tally, ValueForm};
 use tidemark_protocol::sql::{self, Verb};
-use tidemark_protocol::{Failure, FailureKind, PageNo, Position, Statement, Value, failure_texts};
+use tidemark_protocol::{
+    Failure, FailureKind, PageNo, Position, Statement, TableRights, Value, failure_texts,
+};
 use tokio::time::Instant;
 
 /// The approximate memory of a cache entry, without its SQL, its body and its page list.
@@ -19,6 +21,7 @@ const PAGE_BYTES: usize = 32;
 pub(crate) struct Query {
     pub(super) statement: Statement,
     pub(super) precondition: Option<Arc<Precondition>>,
+    pub(super) tables: Option<Arc<TableRights>>,
     pub(super) form: ValueForm,
 }
 
@@ -28,7 +31,8 @@ impl Query {
             .params()
             .map(|(_, _, bytes)| size_of::<Value>() + bytes.len());
         let texts = self.statements().map(|it| it.sql.len());
-        ENTRY_BYTES + texts.chain(params).sum::<usize>()
+        let tables = self.tables.as_ref().map(|it| it.memory_bytes());
+        ENTRY_BYTES + texts.chain(params).chain(tables).sum::<usize>()
     }
 
     /// Returns the statements that run before the one whose rows are the result.
@@ -71,6 +75,7 @@ impl Query {
 impl PartialEq for Query {
     fn eq(&self, other: &Self) -> bool {
         self.form == other.form
+            && self.tables == other.tables
             && self.statement.sql == other.statement.sql
             && self.params().eq(other.params())
             && match (&self.precondition, &other.precondition) {

@@ -75,6 +75,7 @@ pub(super) async fn answer(
         query: Arc::new(Query {
             statement,
             precondition: request.precondition.take(),
+            tables: request.tables.take(),
             form: request.form,
         }),
         at,
@@ -209,6 +210,7 @@ impl Reader<'_> {
         socket.watch(Watch {
             statement: self.query.statement.clone(),
             precondition: self.query.precondition.clone(),
+            tables: self.query.tables.clone(),
             after: Some(last.bookmark),
             etag: Some(last.body.etag),
             every: needs_interval.then(|| POLL_EVERY.max(self.shared.config.every_min)),

@@ -104,7 +104,10 @@ impl Runner {
             region: String::new(),
             primary: false,
         };
-        let renderer = || Renderer::new(RowShape::Arrays, query.form, bounds, &served_by);
+        let renderer = || {
+            Renderer::new(RowShape::Arrays, query.form, bounds, &served_by)
+                .limited_to(query.tables.clone())
+        };
         let (mut sink, mut is_unmet) = (renderer(), false);
         shared.metrics.runs.inc();
         let (tracked, cpu_time) = timed(|| {

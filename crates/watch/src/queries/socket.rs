@@ -97,6 +97,7 @@ impl Subscription for Socket {
             id,
             statement,
             precondition,
+            tables,
             payer,
             after,
             etag,
@@ -116,6 +117,7 @@ impl Subscription for Socket {
         let query = Arc::new(Query {
             statement,
             precondition,
+            tables,
             form: self.form,
         });
         query.check_single()?;

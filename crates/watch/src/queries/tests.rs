@@ -169,6 +169,7 @@ impl Fixture {
             database: self.node.id,
             statement: statement(sql),
             precondition: None,
+            tables: None,
             form: ValueForm::Exact,
             read: ReadContract::FirstUnconstrained,
             freshness: Freshness::Any,

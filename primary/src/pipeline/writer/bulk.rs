@@ -1,12 +1,13 @@
 //! Executes writes that have no statements in memory: an import, a restore, a revert, and the first transaction of a branch.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp};
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
-use tidemark_protocol::{Failure, Position, Rights, Seq, Transaction};
+use tidemark_protocol::{Failure, Position, Rights, Seq, TableRights, Transaction};
 use tidemark_replication::After;
 use tidemark_revert::{Report, Revert};
 
@@ -17,13 +18,13 @@ impl Writer {
     pub(crate) fn import(
         &mut self,
         file: &SqlFile,
-        rights: Rights,
+        (rights, tables): (Rights, Option<Arc<TableRights>>),
         deadline: Deadline,
         write: PendingWrite,
     ) {
         self.execute_bulk(write, deadline.limit, |writer, stamp| {
             let control = Control::until(deadline.expires.into_std());
-            let mut sink = ScriptRenderer::new(&writer.context.served_by);
+            let mut sink = ScriptRenderer::new(&writer.context.served_by).limited_to(tables);
             let owner = &mut writer.owner;
             let transaction = owner.execute_file(file, rights, &stamp, &control, &mut sink)?;
             Ok((sink.finish(), transaction))

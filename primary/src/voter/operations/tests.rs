@@ -125,7 +125,7 @@ impl Cell {
             CheckIntegrity(..) => AtAnyNode, CheckIntegrity(id);
             Replicas(..) => Reads, Replicas(id);
             SuggestIndexes(..) => Reads, SuggestIndexes(id, "SELECT * FROM t WHERE n = 1".to_owned());
-            Import(..) => Changes, Import(id, Arc::new(file.open().unwrap()));
+            Import(..) => Changes, Import(id, Arc::new(file.open().unwrap()), None);
             Export(..) => AtAnyNode, Export(id, DumpOptions::default(), output());
             ExportPast(..) => Streams, ExportPast(id, past, DumpOptions::default(), output());
             // The first pull records its generations in the catalogue.

@@ -8,11 +8,11 @@ use tidemark_protocol::{FailureKind, headers};
 
 use super::Client;
 use super::requests::Refusal;
-use crate::Violation;
 use crate::api::ApiRequest;
-use crate::credentials::{OWNER, user};
+use crate::credentials::{OWNER, for_table, user};
 use crate::database::{Database, Outcome, Work};
 use crate::entrance::{Entrance, Reply, rows};
+use crate::{Violation, ensure};
 
 const STALENESS_MS: u64 = 300;
 
@@ -108,7 +108,29 @@ impl Client<'_> {
         )))
     }
 
+    /// Reads a table with a token for it, and then with one for another table, which must not get the cached result.
+    async fn read_by_table_tokens(&self, database: &Database) -> Result<(), Violation> {
+        const SQL: &str = "SELECT n FROM counter";
+        let request = |table| {
+            let request = ApiRequest::get(&database.uuid, "query").parameter("sql", SQL);
+            (request.parameter("values", "exact")).token(&for_table(table))
+        };
+        let work = Work::Sql(None, vec![SQL.to_owned()]);
+        self.read_rows(database, work, request("counter")).await?;
+        let closed = request("other").parameter("after", &database.newest().bookmark.to_string());
+        let attempt = async |url: &str| self.send(url, &closed).await.map(drop);
+        let result = self.settle(None, attempt).await?.result;
+        ensure!(
+            result.is_err_and(|it| it.kind == FailureKind::Forbidden),
+            "a token for another table is not refused"
+        );
+        Ok(())
+    }
+
     pub(super) async fn read_by_get(&self, database: &Database) -> Result<(), Violation> {
+        if !database.is_suspended() && !self.run.cluster.has_old_nodes() && self.random.one_in(4) {
+            return self.read_by_table_tokens(database).await;
+        }
         let Some(sql) = self.watchable_query(database) else {
             return Ok(());
         };

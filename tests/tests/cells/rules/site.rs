@@ -8,7 +8,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use md5::{Digest as _, Md5};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tidemark_protocol::Right;
+use tidemark_protocol::{Right, TableAction};
 use tidemark_tests::{Api, Cells, Claims, Issuer, Node, Reply, SigningKey, wait};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -231,6 +231,21 @@ impl Subject<'_> {
             &Vec::from_iter(grants),
             is_first_use.then_some(&self.name),
         )
+    }
+
+    /// Returns a token that may do anything with one table. It may also administer, if the route needs that.
+    pub(super) fn token_of(&self, table: &str) -> String {
+        let rules = json!([{ "t": [table], "a": TableAction::ALL }]);
+        let tables = json!({ &self.name: rules, format!("{}-*", self.name): rules });
+        let administers = self.column.needs.contains("administer");
+        let rights = administers.then(|| (Right::Administer, vec!["*".to_owned()]));
+        let claims = Claims {
+            tidemark: Some(rights.into_iter().collect()),
+            ..Claims::default()
+        };
+        let members = [("tables", tables), ("template", json!(self.name))];
+        let is_first_use = self.column.route == "PUT /tidemark/v1/databases/{database}";
+        (self.site.key).sign_with(&claims, &members[..=usize::from(is_first_use)])
     }
 
     /// Brings the database into the state that the route needs. Call this after the rule's own preparations.

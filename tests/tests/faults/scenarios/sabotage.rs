@@ -14,7 +14,7 @@ use crate::node_program;
 /// The sabotage points (deliberate bugs). `sabotage::term` needs a source that was deposed and ships what was never committed, which
 /// no primary does: `replica/tests/saboteur.rs`. The points of parents and children are in that file too. The simulation finds
 /// `sabotage::snapshot`, `sabotage::name`, `sabotage::old_voters`, `sabotage::earlier_leases` and the points of moves. The test of
-/// `sabotage::holders` is in `reads.rs`. The engine's tests find the points of the connection pool, and the simulation finds
+/// `sabotage::holders` is in `reads.rs`. The engine's tests find the points of the connection pool and of table rights, and the simulation finds
 /// `sabotage::listed_sync` under `assume::many_databases`.
 pub(super) const POINTS: &[&str] = &[
     "assume::many_databases",
@@ -39,6 +39,7 @@ pub(super) const POINTS: &[&str] = &[
     "sabotage::pool_schema",
     "sabotage::retry",
     "sabotage::snapshot",
+    "sabotage::table_rights",
     "sabotage::term",
     "sabotage::transaction",
     "sabotage::wait",

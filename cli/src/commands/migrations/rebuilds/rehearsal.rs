@@ -1,6 +1,8 @@
 //! Runs a migration on an empty copy of a database's schema, so that SQLite shows what a rebuilt table loses.
 
-use tidemark_protocol::sql::{Verb, first_statement, head, lower_name, statements, tokens};
+use tidemark_protocol::sql::{
+    Verb, external_content, first_statement, head, lower_name, statements,
+};
 
 use crate::commands::migrations::{LocalSchema, ledger::sql_literal};
 
@@ -67,12 +69,4 @@ pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects>
     });
     let (warnings, searches) = (warnings.concat(), searches.collect());
     Ok(Effects { warnings, searches })
-}
-
-/// Returns the option `content` of an FTS5 table, which takes any beginning of that word. No other virtual table has options.
-fn external_content(sql: &str) -> Option<String> {
-    let words = Vec::from_iter(tokens(sql).map(|it| lower_name(it.text)));
-    let is_option = |it: &&[String]| "content".starts_with(&it[0]) && it[1] == "=";
-    let option = words.windows(3).find(is_option)?;
-    (words[1] == "virtual").then(|| option[2].clone())
 }

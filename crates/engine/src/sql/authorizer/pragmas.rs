@@ -20,6 +20,8 @@ pub(crate) const CASE_SENSITIVE_LIKE: &str = "case_sensitive_like";
 /// The name of our own PRAGMA, which is a setting of the database.
 pub(crate) const DOUBLE_QUOTED_STRINGS: &str = "double_quoted_strings";
 
+const TABLE_RIGHTS: &str = "table_rights";
+
 /// How a PRAGMA is handled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pragma {
@@ -37,6 +39,8 @@ pub(crate) enum Pragma {
     CheckDrops,
     /// Our own `ignore_size_limit`, which marks an administrator's transaction as a migration (`sql/purpose.rs`).
     IgnoreSizeLimit,
+    /// Our own `table_rights`, which lists what a token that is limited to tables may do (`sql/table_rights.rs`).
+    TableRights,
     /// A setting of the client's connection.
     Setting(&'static Setting),
     /// Has no effect, and returns the result of this query.
@@ -253,6 +257,7 @@ pub(crate) fn find(name: &str) -> Pragma {
         "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
         "check_drops" => Pragma::CheckDrops,
         "ignore_size_limit" => Pragma::IgnoreSizeLimit,
+        TABLE_RIGHTS => Pragma::TableRights,
         "max_page_count" => Pragma::Guarded(
             "the bound would hold for every client of the database; watch its size with PRAGMA page_count",
         ),
@@ -288,7 +293,7 @@ pub(super) fn check_action(
     if policy.as_d1
         && !is_file
         && !is_in_d1(name, value)
-        && !name.eq_ignore_ascii_case(DOUBLE_QUOTED_STRINGS)
+        && !among(&[DOUBLE_QUOTED_STRINGS, TABLE_RIGHTS], name)
     {
         return Err(Refusal::NotInD1(format!("this PRAGMA {name}")));
     }
@@ -301,7 +306,9 @@ pub(super) fn check_action(
             Ok(Verdict::Allow)
         }
         (Pragma::Setting(setting), None) if setting.affects_sql => Ok(Verdict::Allow),
-        (Pragma::CheckDrops | Pragma::IgnoreSizeLimit, _) => Ok(Verdict::Ignore),
+        (Pragma::CheckDrops | Pragma::IgnoreSizeLimit | Pragma::TableRights, _) => {
+            Ok(Verdict::Ignore)
+        }
         // Dumps enable `writable_schema` for their virtual tables, which `owner/script.rs` creates in another way.
         (Pragma::Guarded(_), Some(value))
             if name.eq_ignore_ascii_case("writable_schema") && (is_file || !is_on(value)) =>

@@ -67,11 +67,22 @@ pub(crate) struct StatementFacts {
     pub(crate) step: StepCost,
     /// What the statement does to the tables of vector indexes.
     pub(crate) vectors: VectorChanges,
+    /// Each action with its two arguments, if the caller has begun this list. A column's name is left out.
+    pub(crate) actions: Option<Vec<(i32, String, String)>>,
 }
 
 impl StatementFacts {
     /// Notes an action that was not refused.
     pub(crate) fn note(&mut self, action: &Action<'_>, verdict: Verdict) {
+        if let Some(actions) = &mut self.actions {
+            let second = action
+                .second
+                .filter(|_| ![c::SQLITE_READ, c::SQLITE_UPDATE].contains(&action.code));
+            let [first, second] =
+                [action.first, second].map(|it| it.unwrap_or_default().to_owned());
+            let noted = (action.code, first, second);
+            actions.extend((actions.last() != Some(&noted)).then_some(noted));
+        }
         self.vectors.note(action, self.schema);
         self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);

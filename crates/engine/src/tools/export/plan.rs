@@ -17,7 +17,7 @@ const D1_TABLES: [&str; 3] = ["_cf_ALARM", "_cf_KV", "_cf_METADATA"];
 /// Where SQLite keeps the counters of AUTOINCREMENT.
 const COUNTERS: &str = "sqlite_sequence";
 /// Keeps only each table's highest AUTOINCREMENT counter. A lower one would reuse ids.
-const KEEP_HIGHEST: &str = "DELETE FROM sqlite_sequence AS a WHERE EXISTS \
+pub(crate) const KEEP_HIGHEST: &str = "DELETE FROM sqlite_sequence AS a WHERE EXISTS \
     (SELECT 1 FROM sqlite_sequence AS b WHERE b.name=a.name AND (b.seq,b.rowid)>(a.seq,a.rowid));\n";
 
 /// The tables that an export reads, and the SQL that it writes around their rows.

@@ -94,7 +94,8 @@ async function takeSchema(present: Table[], failure?: string): Promise<void> {
 function show(): void {
   const { page, table: wanted, params } = address();
   const name = database() ?? "";
-  const table = wanted === null ? (tables.find(({ kind }) => kind === "table") ?? tables[0]) : named(tables, wanted);
+  const first = tables.find(({ kind, closed }) => kind === "table" && !closed) ?? tables[0];
+  const table = wanted === null ? first : named(tables, wanted);
   if (!table && wanted !== null) return void showEmpty(`${name} has no table ${wanted}.`);
   if (!table) return void showEmpty(`${name} has no tables yet.`, true);
   const selection = selectionIn(params);

@@ -68,6 +68,10 @@ impl Caller<'_> {
     ) -> BoxFuture<'_, Result<OperationResult, Failure>> {
         Box::pin(async move {
             let sent = count_output(&mut operation);
+            let mut open = None;
+            if self.table_tag().is_some() {
+                open = self.limit_operation(&mut operation, deadline).await?;
+            }
             let rule = operation.rule();
             let database = rule.target.database();
             let mut rights = database.map(|it| self.rights(it));
@@ -77,6 +81,9 @@ impl Caller<'_> {
             }
             let mut call = deadline.call(rights.unwrap_or(Rights::NONE), request);
             call.retry = retry;
+            if let Operation::Import(_, _, Some(tables)) = &operation {
+                call.request = request.map(|it| tables.request_id(it));
+            }
             self.check_rule(rule, call).await?;
             if !operation.only_reads() {
                 self.check_may_change()?;
@@ -85,7 +92,7 @@ impl Caller<'_> {
                 .event
                 .map(|action| (action, self.object_of(rule.target)));
             let work = self.guard.node.perform(call, operation);
-            let performed = match event {
+            let mut performed = match event {
                 Some((action, object)) => {
                     self.guard
                         .audit
@@ -94,6 +101,9 @@ impl Caller<'_> {
                 }
                 None => work.await,
             };
+            if let (Some(open), Ok(result)) = (open, &mut performed) {
+                open.filter(result);
+            }
             let used = match (&performed, sent) {
                 (Ok(OperationResult::Answer(import)), _) if !import.repeated => {
                     Some(usage::of_answer(&import.tally, 0))

@@ -66,6 +66,10 @@ impl Caller<'_> {
             self.rights(database),
             "another caller's call"
         );
+        if let Some(tables) = self.tables(database) {
+            request.call.request = request.call.request.map(|it| tables.request_id(it));
+            request.tables = Some(tables);
+        }
         let has_given_up = self.give_up_writing(&mut request.call);
         let rights = request.call.rights;
         let allowed = match rights.has(Right::Read) {
@@ -150,6 +154,9 @@ impl Caller<'_> {
             && max < step.call.limit
         {
             step.call = Deadline::after(max).call(rights, None);
+        }
+        if let Action::Run(run) = &mut step.action {
+            run.tables = self.tables(database);
         }
         let has_given_up = self.give_up_writing(&mut step.call);
         // The rate limit does not stop an open transaction, since other writers may be waiting for it to end.
@@ -239,6 +246,7 @@ impl Caller<'_> {
         Some(Holder {
             owner: subject.owner,
             rights: self.rights(database),
+            table_tag: self.table_tag(),
         })
     }
 

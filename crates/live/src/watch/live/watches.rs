@@ -544,6 +544,7 @@ impl Watches {
             .credential()
             .for_query(&mut watch.statement);
         let caller = gateway.caller_of(Route::Live, &credential);
+        watch.tables = caller.tables(database);
         match caller
             .check_token()
             .and_then(|()| caller.check(database, Right::Read))

@@ -1,0 +1,85 @@
+
+/* This file is appended to libSQL's source. ../src/lib.rs describes its functions. */
+
+int tidemark_libsql_is_patched(void){ return 1; }
+
+u32 tidemark_page_count(sqlite3 *db){
+  Btree *pMain = db->aDb[0].pBt;
+  return pMain->inTrans==TRANS_NONE ? 0 : btreePagecount(pMain->pBt);
+}
+
+int tidemark_add_function(const char *zName, int nArg, int flags, void *pUserData,
+    void (*xCall)(sqlite3_context*,int,sqlite3_value**), void (*xFinal)(sqlite3_context*)){
+  FuncDef *pDef = calloc(1, sizeof(FuncDef));
+  if( pDef==0 ) return SQLITE_NOMEM;
+  *pDef = (FuncDef){ .nArg = nArg, .funcFlags = SQLITE_FUNC_BUILTIN | SQLITE_UTF8 | (flags & SQLITE_DETERMINISTIC),
+    .pUserData = pUserData, .xSFunc = xCall, .xFinalize = xFinal, .zName = zName };
+  sqlite3InsertBuiltinFuncs(pDef, 1);
+  return SQLITE_OK;
+}
+
+int tidemark_is_interrupted(sqlite3_context *pCtx){
+  sqlite3 *db = sqlite3_context_db_handle(pCtx);
+  return db->xProgress!=0 && db->xProgress(db->pProgressArg)!=0;
+}
+
+int tidemark_hide_foreign_keys(sqlite3 *db, int hides){
+  int wereOn = (db->flags & SQLITE_ForeignKeys)!=0;
+  db->flags = hides ? db->flags & ~(u64)SQLITE_ForeignKeys : db->flags | SQLITE_ForeignKeys;
+  return wereOn;
+}
+
+/* Returns the table of the main database that has this B-tree, or else this virtual table of any database. */
+static Table *tidemarkFindTable(sqlite3 *db, Pgno root, VTable *pVtab){
+  for(int iDb=0; iDb<(pVtab ? db->nDb : 1); iDb++){
+    for(HashElem *p=sqliteHashFirst(&db->aDb[iDb].pSchema->tblHash); p; p=sqliteHashNext(p)){
+      Table *pTab = sqliteHashData(p);
+      if( pVtab ? IsVirtual(pTab) && sqlite3GetVTable(db, pTab)==pVtab : IsOrdinaryTable(pTab) && pTab->tnum==root ) return pTab;
+      for(Index *pIdx=pTab->pIndex; pIdx && !pVtab; pIdx=pIdx->pNext){
+        if( pIdx->tnum==root ) return pTab;
+      }
+    }
+  }
+  return 0;
+}
+
+/* Returns the virtual table, or the table with a vector index, whose content a shadow table holds. */
+static Table *tidemarkShadowOwner(sqlite3 *db, Table *pTab){
+  const char *zTail = strrchr(pTab->zName, '_');
+  int isShadow = (pTab->tabFlags & TF_Shadow)!=0;
+  if( zTail==0 || !(isShadow || sqlite3StrICmp(zTail, "_shadow")==0) ) return pTab;
+  char *zHead = sqlite3DbStrNDup(db, pTab->zName, zTail - pTab->zName);
+  if( zHead==0 ) return 0;
+  Index *pIdx = sqlite3FindIndex(db, zHead, "main");
+  Table *pOwner = isShadow ? sqlite3FindTable(db, zHead, "main") : pIdx ? pIdx->pTable : pTab;
+  sqlite3DbFree(db, zHead);
+  return pOwner;
+}
+
+void tidemark_opened_tables(sqlite3_stmt *pStmt, void *pArg, void (*xTable)(void*, const char*, int, const void*)){
+  enum { WRITES = 1, CLEARS = 2, VIRTUAL = 4, MODULE = 8, NESTED = 16, PROLOGUE = 32 };
+  Vdbe *v = (Vdbe*)pStmt;
+  for(SubProgram main={ .aOp = v->aOp, .nOp = v->nOp, .pNext = v->pProgram }, *pSub=&main; pSub; pSub=pSub->pNext){
+    Trigger *pTrigger = pSub->token;
+    for(int i=0; i<pSub->nOp; i++){
+      Op *pOp = &pSub->aOp[i];
+      int flags = pSub!=&main ? NESTED : i>=v->aOp[0].p2 ? PROLOGUE : 0;
+      int root = pOp->p2, iDb = pOp->p3;
+      VTable *pVtab = 0;
+      switch( pOp->opcode ){
+        case OP_OpenWrite: if( pOp->p5 & OPFLAG_P2ISREG ) continue; flags |= WRITES; break;
+        case OP_OpenRead: case OP_ReopenIdx: break;
+        case OP_Clear: root = pOp->p1; iDb = pOp->p2; flags |= WRITES | CLEARS; break;
+        case OP_VUpdate: flags |= WRITES; pVtab = pOp->p4.pVtab; break;
+        case OP_VOpen: pVtab = pOp->p4.pVtab; break;
+        case OP_VCheck: pVtab = sqlite3GetVTable(v->db, pOp->p4.pTab); break;
+        default: continue;
+      }
+      if( pVtab==0 && iDb!=0 ) continue;
+      Table *pTab = tidemarkFindTable(v->db, root, pVtab);
+      if( pTab && !pVtab ) pTab = tidemarkShadowOwner(v->db, pTab);
+      flags |= pTab ? (IsVirtual(pTab) ? VIRTUAL : 0) : pVtab ? MODULE : 0;
+      xTable(pArg, pTab ? pTab->zName : pVtab ? pVtab->pMod->zName : "", flags, pTrigger && pTrigger->zName ? pTrigger : 0);
+    }
+  }
+}

@@ -1,0 +1,100 @@
+//! The row of tokens that are limited to tables, and what only several requests can show of them.
+
+use serde_json::{Value, json};
+
+use super::column::{Column, Kind};
+use super::site::{Site, send};
+use super::{READ, Rule, is_refused, row, succeeds};
+
+/// The ends of the routes that hand out or replace whole states, or show the statements of other tokens.
+const WHOLE: [&str; 9] = [
+    "/preview",
+    "/restore",
+    "/restore_if",
+    "/revert",
+    "/revert_preview",
+    "/info",
+    "/{generation}",
+    "/{to}",
+    "/slow-queries",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables() {
+    row(Rule::Tables, async |subject| {
+        subject.prepare().await;
+        let (url, column) = (subject.site.home().url(), &subject.column);
+        let (open, closed) = (subject.token_of("t"), subject.token_of("parent"));
+        let ask = async |token| subject.send_as(&url, token, &[]).await;
+        if column.needs.contains("administer") {
+            return is_refused(subject, &["'administer'"], ask(&open)).await;
+        } else if WHOLE.iter().any(|it| column.route.ends_with(it)) {
+            return is_refused(subject, &["limited to some tables"], ask(&open)).await;
+        } else if [Kind::Sql, Kind::Query].contains(&column.kind)
+            || column.route.ends_with("/suggest-index")
+        {
+            is_refused(subject, &[r#"for the table \"t\""#], ask(&closed)).await?;
+            return succeeds(&ask(&open).await);
+        }
+        let outcome = ask(&closed).await;
+        let shows = ["'first'", r#""first""#, r#""t""#].map(|it| outcome.text.contains(it));
+        anyhow::ensure!(!shows.contains(&true), "it shows t: {}", outcome.text);
+        succeeds(&outcome)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_cache_file_or_remembered_answer_shows_a_closed_table() {
+    let site = Site::start(1, &[]).await;
+    let subject = site
+        .subject(0, Column::all().remove(0), json!({}), "")
+        .await;
+    let ask = async |token: &str, line: &str, body: Value| {
+        let bearer = format!("Bearer {token}");
+        let id = ("tidemark-request-id", &*subject.values["uuid"]);
+        let body = (!body.is_null()).then(|| body.to_string());
+        let headers = [("authorization", &*bearer), id];
+        let headers = &headers[..=usize::from(line.ends_with("/query"))];
+        let (url, line) = (site.home().url(), subject.fill(line));
+        send(&url, &line, headers, body.unwrap_or_default()).await
+    };
+    let [open, closed] = ["t", "parent"].map(|it| subject.token_of(it));
+    let get = format!("GET /tidemark/v1/databases/d0/query?sql={READ}");
+    let write = json!({ "sql": format!("INSERT INTO parent VALUES (2); {READ}") });
+    for (line, body) in [
+        (&*get, Value::Null),
+        ("POST ~/d0/query", write),
+        ("GET /db/d0/dump", Value::Null),
+        (
+            "GET /tidemark/v1/databases/d0/changes?since=snapshot&until={newest}",
+            Value::Null,
+        ),
+        (
+            "GET ~/d0/time_travel/compare?from={earlier}&table=t&rows=5",
+            Value::Null,
+        ),
+    ] {
+        let full = ask(&site.root, line, body.clone()).await;
+        assert!(full.text.contains("first"), "{line}: {}", full.text);
+        let limited = ask(&closed, line, body.clone()).await;
+        assert!(!limited.text.contains("first"), "{line}: {}", limited.text);
+        if body.is_null() {
+            let allowed = ask(&open, line, body).await;
+            assert!(allowed.text.contains("first"), "{line}: {}", allowed.text);
+        }
+    }
+
+    let rules = json!({ "fine_grained_permissions": [{ "t": ["parent"], "a": ["data_read"] }] });
+    let line = "POST /v1/organizations/any/databases/d0/auth/tokens";
+    let minted = site.ok(line, rules).await;
+    for (sql, status) in [
+        ("SELECT * FROM parent", 200),
+        (READ, 403),
+        ("DELETE FROM parent", 403),
+    ] {
+        let token = minted.json["jwt"].as_str().unwrap();
+        let answer = ask(token, "POST ~/d0/raw", json!({ "sql": sql })).await;
+        assert_eq!(answer.status, status, "{sql}: {}", answer.text);
+    }
+}
