@@ -171,9 +171,9 @@ fn connect() -> anyhow::Result<tidemark_client::Client> {
         nodes: crate::access::NodeArgs,
     }
 
-    Ok(Connection::try_parse_from(["tidemark"])?
+    Connection::try_parse_from(["tidemark"])?
         .nodes
-        .client(LOOKUP_TIMEOUT)?)
+        .client(LOOKUP_TIMEOUT)
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {

@@ -15,14 +15,14 @@ use crate::terminal::{escape, note};
 /// The databases, or `DATABASE:TABLE`, for which a token gets each right.
 pub(super) type Granted = BTreeMap<Right, Vec<String>>;
 
-/// Lists each table that can be named in a token, whether it is a virtual one that a closed table's trigger fills, and its definition.
+/// Lists each table that can be named in a token, oldest first, whether it is a virtual one that a closed table's trigger fills, and its definition.
 const TABLES: &str = "SELECT s.name, t.type = 'virtual' AND EXISTS (
         SELECT 1 FROM sqlite_schema g, json_each(?1) closed
         WHERE g.type = 'trigger' AND g.tbl_name = closed.value COLLATE NOCASE AND instr(lower(g.sql), lower(s.name))), s.sql
     FROM sqlite_schema s JOIN pragma_table_list t ON t.name = s.name AND t.schema = 'main'
     WHERE s.type = 'table' AND t.type != 'shadow' AND s.name NOT GLOB 'sqlite_*' AND s.name != 'libsql_vector_meta_shadow'
         AND s.name NOT IN (SELECT name || '_shadow' FROM sqlite_schema WHERE type = 'index')
-    ORDER BY s.name";
+    ORDER BY s.rowid";
 
 /// Parses `DATABASE:TABLE`.
 pub(super) fn exception(text: &str) -> Result<(String, String), &'static str> {
@@ -70,9 +70,14 @@ pub(super) async fn leave_out(
                 "{database} has no table {name}"
             );
         }
-        // A search index that is made from a closed table has its words.
+        // A search index that is made from a closed table has its words. So it may if a newer table has taken its content's name.
+        let place = |name: &str| tables.iter().position(|it| it.0.eq_ignore_ascii_case(name));
         let is_open = |(name, is_filled, sql): &&(String, i64, String)| {
-            let is_derived = external_content(sql).is_some_and(|it| closed.contains(&it));
+            let is_derived = external_content(sql).is_some_and(|content| {
+                let is_replaced = place(&content) > place(name);
+                closed.contains(&content)
+                    || (is_replaced && closed.iter().any(|it| place(it) < place(name)))
+            });
             *is_filled == 0 && !is_derived && !closed.contains(&name.to_ascii_lowercase())
         };
         let open = Vec::from_iter(tables.iter().filter(is_open).map(|it| &*it.0));

@@ -417,8 +417,8 @@ fn run_call(
     };
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let result = run(&call);
-        // SAFETY: the context lives during the call.
         if call.handled.get() > UNCHECKED_BYTES_MAX
+            // SAFETY: SQLite has passed the context for this call.
             && unsafe { c::tidemark_is_interrupted(context) } != 0
         {
             call.finish(Err(Failure::Interrupted));

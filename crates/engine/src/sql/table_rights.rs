@@ -101,9 +101,9 @@ impl TableCheck<'_> {
         }
         if !closed.is_empty() && (verb == Verb::Drop || verb.changes_rows()) {
             // Compiling a DROP has effects of its own, and it reads other tables only for their foreign keys.
-            let own = match verb {
-                Verb::Drop => Some(BTreeSet::new()),
-                _ => self
+            let own = match verb == Verb::Drop {
+                true => Some(BTreeSet::new()),
+                false => self
                     .connection
                     .with_hidden_foreign_keys(|| self.opened_by(prepared.sql())),
             };
@@ -125,7 +125,7 @@ impl TableCheck<'_> {
     /// Whether this is a statement with which an export sets the AUTOINCREMENT counter of a table that the token may create.
     fn restores_counter(&self, sql: &str) -> bool {
         let table = head(sql).table();
-        if !table.is_some_and(|it| it.name == "sqlite_sequence") {
+        if table.is_none_or(|it| it.name != "sqlite_sequence") {
             return false;
         }
         let words = |sql| Vec::from_iter(tokens(sql).map(|it| it.text).filter(|it| *it != ";"));
@@ -218,9 +218,11 @@ impl TableCheck<'_> {
                         .try_for_each(|it| rights.check(second, it))?;
                     target = target.or(Some(&**second));
                     if let Step::Rename { to, .. } = Step::of(prepared.sql()) {
-                        (rights.check(&to, SchemaUpdate))
-                            .or_else(|_| rights.check(&to, SchemaAdd))?;
+                        (rights.check(&to, SchemaAdd))
+                            .or_else(|_| rights.check(&to, SchemaUpdate))?;
                         check_new_name(&to)?;
+                        // Foreign keys follow the table, and would show what it gets under a closed name.
+                        rights.check(&to, DataRead)?;
                         let mut gained = TableAction::ALL
                             .into_iter()
                             .filter(|it| rights.allows(&to, *it));
@@ -369,9 +371,9 @@ impl TableCheck<'_> {
                 .connection
                 .internally(|| texts(self.connection, NAMES, kind))?
             {
-                let allows = |action: &TableAction| match *action {
-                    DataRead => self.rights.reads_all() || self.check_select(&name, 0).is_ok(),
-                    _ => self.rights.allows(&name, *action),
+                let allows = |action: &TableAction| match *action == DataRead {
+                    true => self.rights.reads_all() || self.check_select(&name, 0).is_ok(),
+                    false => self.rights.allows(&name, *action),
                 };
                 let actions = Vec::from_iter(
                     TableAction::ALL

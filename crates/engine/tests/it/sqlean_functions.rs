@@ -246,7 +246,7 @@ fn results_and_collected_values_count_as_the_memory_of_their_statement() {
 #[test]
 fn the_deadline_is_checked_after_each_long_call() {
     let node = Node::new();
-    let calls = vec!["levenshtein(?1, ?1 || random())"; 8].join(" + ");
+    let calls = ["levenshtein(?1, ?1 || random())"; 8].join(" + ");
     let sql = with(
         &format!("SELECT {calls} + json(?1)"),
         vec![Value::Text("a".repeat(3900))],

@@ -172,6 +172,7 @@ fn each_action_needs_its_own_right() {
         ("CREATE TABLE n (a)", "n.schema_add"),
         ("CREATE TABLE n (a REFERENCES 't', b UNIQUE REFERENCES n (b))", "n.schema_add t.data_read"),
         ("ALTER TABLE c ADD a", "c.schema_update c.data_read"),
+        ("ALTER TABLE c RENAME TO n", "c.schema_update c.data_read n.schema_update n.data_read"),
         ("DROP TABLE c", "c.schema_delete"),
     ];
     for (sql, needed) in cases {

@@ -128,7 +128,7 @@ impl<'p, 'o> TablePass<'p, 'o> {
                     return self.reserve(0);
                 }
                 Err(ExecuteError::Sql(error)) if error.code.starts_with("SQLITE_CONSTRAINT") => {
-                    is_duplicate = DUPLICATE_CODES.contains(&&*error.code);
+                    is_duplicate = DUPLICATE_CODES.contains(&error.code);
                     Some(error.message)
                 }
                 written => written?,

@@ -37,7 +37,8 @@ pub(super) struct Site {
     key: SigningKey,
     issuer: Issuer,
     pub(super) root: String,
-    _keys: [NamedTempFile; 2],
+    /// The files of the public and the private key.
+    pub(super) keys: [NamedTempFile; 2],
 }
 
 /// A column with its database.
@@ -99,7 +100,7 @@ impl Site {
             key,
             issuer,
             root,
-            _keys: keys,
+            keys,
         }
     }
 

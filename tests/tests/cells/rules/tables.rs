@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::column::{Column, Kind};
 use super::site::{Site, send};
 use super::{READ, Rule, is_refused, row, succeeds};
+use crate::node_program;
 
 /// The ends of the routes that hand out or replace whole states, or show the statements of other tokens.
 const WHOLE: [&str; 9] = [
@@ -97,4 +98,56 @@ async fn no_cache_file_or_remembered_answer_shows_a_closed_table() {
         let answer = ask(token, "POST ~/d0/raw", json!({ "sql": sql })).await;
         assert_eq!(answer.status, status, "{sql}: {}", answer.text);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exception_also_closes_the_search_indexes_that_may_have_its_words() {
+    let site = Site::start(1, &[]).await;
+    let subject = site
+        .subject(0, Column::all().remove(0), json!({}), "")
+        .await;
+    let schema = "CREATE VIRTUAL TABLE of_old USING fts5(v, content = t); ALTER TABLE t RENAME TO old; CREATE TABLE t (v);
+        CREATE VIRTUAL TABLE of_new USING fts5(v, content = t); CREATE VIRTUAL TABLE of_child USING fts5(id, content = child)";
+    subject.run(schema).await;
+    let create = async |rights: &str| {
+        let mut command = tokio::process::Command::new(node_program());
+        command.args([
+            "token",
+            "create",
+            "--except",
+            "d0:old,d0:child",
+            "--read",
+            rights,
+            "--key",
+        ]);
+        command
+            .arg(site.keys[1].path())
+            .env("TIDEMARK_URL", site.home().url());
+        command
+            .env("TIDEMARK_TOKEN", &site.root)
+            .output()
+            .await
+            .unwrap()
+    };
+    let wider = create(&subject.fill("d0,{uuid}")).await;
+    assert!(
+        String::from_utf8_lossy(&wider.stderr).contains("in spite of --except"),
+        "{wider:?}"
+    );
+
+    let token = String::from_utf8(create("d0").await.stdout).unwrap();
+    subject.run("CREATE TABLE later (v)").await;
+    let bearer = format!("Bearer {}", token.trim());
+    let body = json!({ "sql": "PRAGMA table_rights" }).to_string();
+    let headers = [("authorization", &*bearer)];
+    let listed = send(&site.home().url(), "POST ~/d0/query", &headers, body).await;
+    let rows = listed.json["result"][0]["results"]
+        .as_array()
+        .unwrap()
+        .iter();
+    let open = rows.filter(|it| it["actions"] == "data_read" && it["type"] != "shadow");
+    assert_eq!(
+        Vec::from_iter(open.map(|it| &it["name"])),
+        ["of_new", "parent", "t"]
+    );
 }
