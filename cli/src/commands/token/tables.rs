@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use tidemark_protocol::d1::is_name_or_id;
 use tidemark_protocol::pattern::NamePattern;
-use tidemark_protocol::sql::external_content;
 use tidemark_protocol::table_rights::TableRule;
 use tidemark_protocol::{Right, TableAction};
 
@@ -15,14 +14,12 @@ use crate::terminal::{escape, note};
 /// The databases, or `DATABASE:TABLE`, for which a token gets each right.
 pub(super) type Granted = BTreeMap<Right, Vec<String>>;
 
-/// Lists each table that can be named in a token, oldest first, whether it is a virtual one that a closed table's trigger fills, and its definition.
-const TABLES: &str = "SELECT s.name, t.type = 'virtual' AND EXISTS (
-        SELECT 1 FROM sqlite_schema g, json_each(?1) closed
-        WHERE g.type = 'trigger' AND g.tbl_name = closed.value COLLATE NOCASE AND instr(lower(g.sql), lower(s.name))), s.sql
+/// Lists each table that can be named in a token, and whether it is a virtual one.
+const TABLES: &str = "SELECT s.name, t.type = 'virtual'
     FROM sqlite_schema s JOIN pragma_table_list t ON t.name = s.name AND t.schema = 'main'
     WHERE s.type = 'table' AND t.type != 'shadow' AND s.name NOT GLOB 'sqlite_*' AND s.name != 'libsql_vector_meta_shadow'
         AND s.name NOT IN (SELECT name || '_shadow' FROM sqlite_schema WHERE type = 'index')
-    ORDER BY s.rowid";
+    ORDER BY s.name";
 
 /// Parses `DATABASE:TABLE`.
 pub(super) fn exception(text: &str) -> Result<(String, String), &'static str> {
@@ -55,32 +52,29 @@ pub(super) async fn leave_out(
         let found = connect()?.describe_database(database).await;
         let found = found.with_context(|| format!("look up the database {database}"))?;
         check_no_wider(granted, database, &[&found.name, &found.uuid], &closed)?;
-        let query = connect()?
-            .database(database)
-            .prepare(TABLES)
-            .bind(serde_json::json!(closed).to_string());
+        let query = connect()?.database(database).prepare(TABLES);
         let tables = query
             .raw()
             .await
             .with_context(|| format!("list the tables of {database}"))?;
-        let tables = tables.typed::<(String, i64, String)>()?.rows;
+        let tables = tables.typed::<(String, bool)>()?.rows;
         for name in &closed {
             ensure!(
                 tables.iter().any(|it| it.0.eq_ignore_ascii_case(name)),
                 "{database} has no table {name}"
             );
         }
-        // A search index that is made from a closed table has its words. So it may if a newer table has taken its content's name.
-        let place = |name: &str| tables.iter().position(|it| it.0.eq_ignore_ascii_case(name));
-        let is_open = |(name, is_filled, sql): &&(String, i64, String)| {
-            let is_derived = external_content(sql).is_some_and(|content| {
-                let is_replaced = place(&content) > place(name);
-                closed.contains(&content)
-                    || (is_replaced && closed.iter().any(|it| place(it) < place(name)))
-            });
-            *is_filled == 0 && !is_derived && !closed.contains(&name.to_ascii_lowercase())
-        };
-        let open = Vec::from_iter(tables.iter().filter(is_open).map(|it| &*it.0));
+        let [open, indexes] = [false, true].map(|is_virtual| {
+            let others = (tables.iter()).filter(|it| !closed.contains(&it.0.to_ascii_lowercase()));
+            Vec::from_iter(others.filter(|it| it.1 == is_virtual).map(|it| &*it.0))
+        });
+        // No schema shows where the words of a search index have come from.
+        if !indexes.is_empty() {
+            note!(
+                "a search index may have the words of a closed table, so these open only if you name them, as in --read {database}:INDEX: {}",
+                escape(&indexes.join(", "))
+            );
+        }
         ensure!(!open.is_empty(), "--except leaves no table of {database}");
         note!(
             "the token opens these tables of {database}, and none that is created later: {}",

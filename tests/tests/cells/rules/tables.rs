@@ -101,7 +101,7 @@ async fn no_cache_file_or_remembered_answer_shows_a_closed_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exception_also_closes_the_search_indexes_that_may_have_its_words() {
+async fn an_exception_also_closes_the_search_indexes_that_are_not_named() {
     let site = Site::start(1, &[]).await;
     let subject = site
         .subject(0, Column::all().remove(0), json!({}), "")
@@ -135,7 +135,7 @@ async fn an_exception_also_closes_the_search_indexes_that_may_have_its_words() {
         "{wider:?}"
     );
 
-    let token = String::from_utf8(create("d0").await.stdout).unwrap();
+    let token = String::from_utf8(create("d0,d0:of_new,d0:of_child").await.stdout).unwrap();
     subject.run("CREATE TABLE later (v)").await;
     let bearer = format!("Bearer {}", token.trim());
     let body = json!({ "sql": "PRAGMA table_rights" }).to_string();
