@@ -64,9 +64,13 @@ pub(super) async fn leave_out(
                 "{database} has no table {name}"
             );
         }
-        let [open, indexes] = [false, true].map(|is_virtual| {
+        let [open, mut indexes] = [false, true].map(|is_virtual| {
             let others = (tables.iter()).filter(|it| !closed.contains(&it.0.to_ascii_lowercase()));
             Vec::from_iter(others.filter(|it| it.1 == is_virtual).map(|it| &*it.0))
+        });
+        indexes.retain(|index| {
+            let named = format!("{database}:{index}");
+            !(granted.values().flatten()).any(|it| it.eq_ignore_ascii_case(&named))
         });
         // No schema shows where the words of a search index have come from.
         if !indexes.is_empty() {
@@ -77,7 +81,7 @@ pub(super) async fn leave_out(
         }
         ensure!(!open.is_empty(), "--except leaves no table of {database}");
         note!(
-            "the token opens these tables of {database}, and none that is created later: {}",
+            "besides the tables that you name, the token opens these of {database}, and none that is created later: {}",
             escape(&open.join(", "))
         );
         for names in granted.values_mut().filter(|it| it.contains(database)) {
