@@ -436,8 +436,12 @@ impl Connection {
         }
     }
 
-    pub(crate) fn clear_limits(&self) {
+    pub(crate) fn clear_deadline(&self) {
         self.context.deadline.set(None);
+    }
+
+    pub(crate) fn clear_limits(&self) {
+        self.clear_deadline();
         self.context.steps_max.set(None);
         self.context.stopped.set(None);
         if let Some(reporter) = self.context.reporter.get() {

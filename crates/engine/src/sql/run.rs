@@ -264,6 +264,11 @@ impl Sql {
         if prepared.facts().rolls_back {
             self.undo_schema_change();
         }
+        // A quick read that has ended keeps its answer even if it is late, as after a preemption. Starting over would only add work.
+        let is_quick_read = run.options.access == Access::Read && run.is_step_limited();
+        if is_last && is_quick_read && self.connection.stopped().is_none() {
+            self.connection.clear_deadline();
+        }
         if let Some(stopped) = self.connection.check_bounds(steps_before, steps) {
             return Err(stopped.into());
         }

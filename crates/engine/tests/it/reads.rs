@@ -17,6 +17,32 @@ const FOREVER: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 F
                        SELECT count(*) FROM n";
 
 #[test]
+fn a_quick_read_that_ends_late_is_answered_unless_work_remains() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(7)");
+    let one = statement("SELECT a FROM t");
+    let read = |statements: &[_], steps_max| {
+        let (deadline, mut rows) = (Instant::now(), Rows::default());
+        let control = Control {
+            deadline,
+            steps_max,
+        };
+        let read = node.database.read(statements, &control, &mut rows);
+        read.map(|_| rows.integer())
+    };
+    let (quick, alone) = (Some(u64::MAX), std::slice::from_ref(&one));
+    assert_eq!(node.read(&one.sql).1.integer(), 7);
+    assert_eq!(read(alone, quick).unwrap(), 7);
+    for late in [
+        read(alone, None),
+        read(&[one.clone(), one.clone()], quick),
+        read(&[statement(FOREVER)], quick),
+    ] {
+        assert!(matches!(late, Err(ReadError::Deadline)), "{late:?}");
+    }
+}
+
+#[test]
 fn a_read_over_its_steps_is_stopped_and_can_be_tried_elsewhere() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(a); INSERT INTO t VALUES(1)");
