@@ -22,7 +22,7 @@ pub struct Options {
     pub patterns: Patterns,
     /// The connections that the node's databases share.
     pub connections: ConnectionPools,
-    /// The maximum size of each connection's page cache, in KiB. It is allocated as it fills.
+    /// The size of each connection's page cache, in KiB. It is allocated as it fills. That of a busy reader grows beyond this.
     pub cache_kib: u32,
     /// The most reader connections. They open on demand, and further reads wait. With three or more, long reads always leave one for
     /// short reads.

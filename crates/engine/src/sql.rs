@@ -15,6 +15,7 @@ mod alter_table;
 pub(crate) mod authorizer;
 mod cache;
 pub(crate) mod cache_metrics;
+mod cache_size;
 mod client_state;
 mod compile;
 mod double_quotes;
@@ -50,6 +51,7 @@ use tidemark_protocol::sql::Carry;
 use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
+use self::cache_size::CacheSize;
 use self::drop_check::DropCheck;
 pub use self::earlier_pragma::EarlierPragma;
 use self::errors::own_error;
@@ -179,7 +181,7 @@ pub(crate) struct Sql {
     drop_check: Option<Box<DropCheck>>,
     /// The vector index that a statement was writing when the transaction ran out of room.
     large_index: Option<String>,
-    cache_kib: u32,
+    cache_size: CacheSize,
     /// The schema's memory after [`Sql::load_schema`]. `None` if the schema has to be loaded.
     loaded_schema_bytes: Option<usize>,
     schema_change: SchemaChange,
@@ -241,7 +243,7 @@ impl Sql {
             purpose: Purpose::default(),
             drop_check: None,
             large_index: None,
-            cache_kib,
+            cache_size: CacheSize::new(cache_kib),
             loaded_schema_bytes: None,
             schema_change: SchemaChange::None,
             has_older_writers: None,

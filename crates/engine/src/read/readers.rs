@@ -67,7 +67,8 @@ impl Reader {
     }
 
     /// Reserves the memory that the reader keeps while idle. Returns false if the budget does not allow it.
-    fn may_stay_open(&self) -> bool {
+    fn may_stay_open(&mut self) -> bool {
+        self.sql.resize_cache();
         self.sql.connection().reserve_or_empty_cache();
         self.sql.connection().may_stay_open()
     }
@@ -134,8 +135,10 @@ impl DerefMut for PooledReader<'_> {
 
 impl Drop for PooledReader<'_> {
     fn drop(&mut self) {
-        let reader = self.reader.take().filter(|_| !std::thread::panicking());
-        let reader = reader.filter(|reader| reader.may_stay_open());
+        let is_kept =
+            |reader: &mut Box<Reader>| !std::thread::panicking() && reader.may_stay_open();
+        let reader = self.reader.take_if(is_kept);
+        self.reader = None;
         let mut state = self.readers.state.lock();
         // A reader that is not reused was already dropped above, outside the lock.
         match reader {
@@ -215,7 +218,7 @@ impl Readers {
     }
 
     /// Adds a reader without a transaction to the pool, or closes it if the pool is full.
-    pub(crate) fn attach(&self, reader: Reader, shared: &Shared) {
+    pub(crate) fn attach(&self, mut reader: Reader, shared: &Shared) {
         let may_stay = reader.may_stay_open();
         let mut state = self.state.lock();
         if !may_stay || state.open >= shared.options.readers_max {

@@ -41,7 +41,9 @@ impl Sql {
             false => self.cached.take(text.sql),
         };
         if self.unreported.count(prepared.is_some()) {
-            self.unreported.report(self.connection.take_cache_stats());
+            let (hits, misses) = self.connection.take_cache_stats();
+            self.unreported.report((hits, misses));
+            self.cache_size.misses = Some(misses);
         }
         if let Some(mut prepared) = prepared {
             run.start = text.sql.len() - skip_to_statement(text.sql).len();

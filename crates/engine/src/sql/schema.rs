@@ -17,8 +17,6 @@
 //! | A restore takes that counter back. | The restore raises the schema version: `owner/restore.rs`. |
 //! | A shared connection goes to another database. | Its pool is chosen by the schema's content: `state/connection_pool.rs`. |
 
-use std::ffi::CString;
-
 use tidemark_protocol::render::AnswerLimit;
 use tidemark_protocol::sql::{Verb, head};
 
@@ -62,8 +60,7 @@ impl Sql {
         (self.loaded_schema_bytes, self.schema_change) = (None, SchemaChange::None);
         self.cached.clear();
         // SQLite reads the schema for this PRAGMA.
-        let set_cache = CString::new(format!("PRAGMA cache_size=-{}", self.cache_kib))
-            .expect("a number has no zero byte");
+        let set_cache = self.cache_size.pragma();
         let (connection, doing) = (&self.connection, "read the schema");
         let forgotten = connection.run_internal(c"PRAGMA writable_schema=RESET");
         forgotten.map_err(|code| RunError::Storage(engine_error(connection, code, doing)))?;

@@ -15,7 +15,7 @@ impl Sql {
         statement: usize,
     ) -> Result<(), RunError> {
         // SQLite's cache holds changed pages back, and may exceed its size by those in use. Near the limit they must be counted.
-        let cached_max = 2 * ((self.cache_kib as usize) << 10);
+        let cached_max = 2 * self.cache_size.bytes();
         if !(options.is_too_large)(cached_max.max(1)) {
             return stepped;
         }

@@ -43,6 +43,38 @@ fn a_cache_that_finds_no_room_is_emptied() {
 }
 
 #[test]
+fn a_busy_readers_cache_grows_within_its_share_and_gives_way_to_others() {
+    const ROWS: usize = 4000;
+    let options = Options {
+        cache_kib: 128,
+        ..within(Sizes {
+            page_cache_bytes: 16 * MIB,
+            ..Sizes::default()
+        })
+    };
+    let pool = &options.budget.page_cache_bytes;
+    let mut node = Node::with(&options);
+    node.commit(&fill(ROWS));
+    node.owner.disconnect();
+    let read = |count: usize| {
+        for number in 0..count {
+            let row = 1 + number * 7919 % ROWS;
+            let sql = format!("SELECT length(b) FROM t WHERE rowid = {row}");
+            assert_eq!(node.read(&sql).1.integer(), 1000);
+        }
+    };
+    assert_eq!(node.read("SELECT count(*) FROM t").1.integer(), 4000);
+    assert!(pool.used() < MIB / 4, "one scan is no reason to grow");
+    read(3000);
+    assert!((MIB..MIB * 9 / 4).contains(&pool.used()), "{}", pool.used());
+
+    let others = pool.reserve_anyway(Holder::NODE, 8 * MIB);
+    read(500);
+    drop(others);
+    assert!(pool.used() < MIB / 4, "{}", pool.used());
+}
+
+#[test]
 fn an_idle_transaction_counts_its_cache_and_its_schema() {
     let options = within(Sizes::default());
     let mut node = Node::with(&options);

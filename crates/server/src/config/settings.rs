@@ -371,7 +371,7 @@ settings! {
     #[arg(long, env = "TIDEMARK_MEMORY", value_name = "SIZE")]
     memory: Size => memory_bytes: Option<u64> = None, number in 128 << 20..=u64::MAX;
 
-    /// Page cache per SQLite connection [default: 4MiB]
+    /// Page cache with which a SQLite connection begins [default: 4MiB]
     #[arg(long, env = "TIDEMARK_PAGE_CACHE", value_name = "SIZE")]
     page_cache: Size => page_cache_bytes: u64 = u64::from(Options::default().cache_kib) << 10,
         number in 64 << 10..=64 << 30;

@@ -1,11 +1,11 @@
 //! Charges the memory of idle connections, mainly their page caches, to the node's memory budget.
 //!
-//! Each cache is small, but a node may have thousands. While a statement runs, cache growth is charged to the statement. When the
+//! Most caches are small, but a node may have thousands. While a statement runs, cache growth is charged to the statement. When the
 //! transaction ends, the cache is kept if the budget has room for it, and emptied otherwise.
 
 use std::ffi::c_int;
 
-use tidemark_host::budget::{Budget, Reservation};
+use tidemark_host::budget::{Budget, Pool, Reservation};
 use tidemark_libsql as c;
 
 use super::Connection;
@@ -52,10 +52,7 @@ impl Connection {
         let Some(charge) = &self.charge else {
             return;
         };
-        let (bytes, mut reserved) = (
-            self.status_bytes(c::SQLITE_DBSTATUS_CACHE_USED),
-            charge.cache.borrow_mut(),
-        );
+        let (bytes, mut reserved) = (self.cache_bytes(), charge.cache.borrow_mut());
         let before = reserved.amount();
         if bytes <= before {
             reserved.shrink(before - bytes);
@@ -64,6 +61,16 @@ impl Connection {
             unsafe { c::sqlite3_db_release_memory(self.raw) };
             reserved.clear();
         }
+    }
+
+    /// Returns the memory that the page cache takes now.
+    pub(crate) fn cache_bytes(&self) -> usize {
+        self.status_bytes(c::SQLITE_DBSTATUS_CACHE_USED)
+    }
+
+    /// Returns the pool to which the page cache is charged, if any.
+    pub(crate) fn cache_pool(&self) -> Option<&Pool> {
+        Some(&self.charge.as_ref()?.budget.page_cache_bytes)
     }
 
     /// Passes the changed pages of the open transaction to the WAL, except page 1 and those in use.
