@@ -27,6 +27,7 @@ use crate::log::purge_mark::PurgeMark;
 use crate::log::store::LogStore;
 use crate::proposal::rounds::Rounds;
 use crate::resignation::Resignations;
+use crate::rpc::late_commit::LastSession;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
 use crate::transfer_pause::ProposalHold;
@@ -94,6 +95,7 @@ pub(crate) struct Inner {
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends that were sent to other voters.
     pub(crate) sent_bytes: Counter,
+    pub(crate) last_session: LastSession,
     pub(crate) hold: ProposalHold,
     pub(crate) resignations: Resignations,
     /// Held during a change of the membership or of the leader.

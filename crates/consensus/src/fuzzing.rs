@@ -301,6 +301,7 @@ fn answers() -> Vec<Response> {
     vec![
         Response::Append(AppendResponse::Success),
         Response::Append(AppendResponse::PartialSuccess(Some(at(3, 7)))),
+        Response::Append(AppendResponse::CommitMayWait(Some(at(3, 7)))),
         Response::Append(AppendResponse::Conflict),
         Response::Append(AppendResponse::HigherVote(vote)),
         Response::Vote(VoteResponse {

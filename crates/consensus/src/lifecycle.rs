@@ -29,6 +29,7 @@ use crate::membership::change::finish_changes;
 use crate::proposal::rounds::{Rounds, Submitter};
 use crate::resignation::{Resignations, watch_majority};
 use crate::rpc::capabilities::enable_deltas;
+use crate::rpc::late_commit::LastSession;
 use crate::rpc::network::Network;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress, Signals};
 use crate::state_machine::applied::Applied;
@@ -174,6 +175,7 @@ impl Consensus {
                 lease: config.election_max,
                 read_lease,
                 confirmations: Confirmations::default(),
+                last_session: LastSession::default(),
                 hold: ProposalHold::default(),
                 resignations,
                 changing: Mutex::default(),

@@ -8,6 +8,7 @@ mod append_pipeline;
 mod apply_progress;
 mod chunks;
 mod harness;
+mod late_commit;
 mod lease;
 mod log;
 mod membership;

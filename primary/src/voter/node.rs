@@ -49,11 +49,11 @@ impl Sql for Primary {
                 request.read,
                 ReadContract::FirstUnconstrained | ReadContract::Bookmark(_)
             );
-        if in_session
-            && !self.tracker.serves_with_quorum()
-            && let Some(answer) = Box::pin(self.read_copy(&mut request)).await?
-        {
-            return Ok(Executed::Answer(answer));
+        if in_session && !self.tracker.serves_with_quorum() {
+            self.consensus.note_session();
+            if let Some(answer) = Box::pin(self.read_copy(&mut request)).await? {
+                return Ok(Executed::Answer(answer));
+            }
         }
         let forward = || self.tracker.forward().map(Executed::Forward);
         let Some(leader) = self.await_leader(Some(deadline)).await else {

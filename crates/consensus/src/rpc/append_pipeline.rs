@@ -15,8 +15,9 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, future, stream};
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::late_commit::COMMIT_DELAY;
 use super::message::{AppendResponse, Request, Response};
 use super::network::{APPEND_TIMEOUT, Peer, send_timeout};
 use crate::Channel;
@@ -43,6 +44,10 @@ pub(crate) struct AppendPipeline<'a, S> {
     ended: bool,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
+    /// The follower's last response allows a [late commit](super::late_commit). So a pipeline's first request never waits.
+    commit_may_wait: bool,
+    /// An append without entries, and the time at which it is sent unless another append has replaced it.
+    held: Option<(AppendEntriesRequest<Cell>, Instant)>,
 }
 
 impl<S> Drop for AppendPipeline<'_, S> {
@@ -66,6 +71,8 @@ where
             ended: false,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            commit_may_wait: false,
+            held: None,
         }
     }
 
@@ -84,28 +91,47 @@ where
 
     async fn next(&mut self) -> Option<Appended> {
         loop {
-            if self.ended && self.in_flight.is_empty() {
+            let held_until = self.held.as_ref().map(|(_, until)| *until);
+            if self.ended && self.in_flight.is_empty() && held_until.is_none() {
                 return None;
             }
             let has_room = !self.ended
                 && self.in_flight.len() < IN_FLIGHT_COUNT_MAX
                 && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
             let due = self.in_flight.front().map(|oldest| oldest.due);
-            tokio::select! {
+            let request = tokio::select! {
                 answer = next_response(self.peer.channel.as_mut(), due) => return Some(match answer {
                     Ok(answer) => self.acknowledge(&answer),
                     Err(reason) => Err(self.peer.unreachable(&reason).into()),
                 }),
-                request = self.input.next(), if has_room => match request {
-                    Some(request) => {
-                        if let Err(unreachable) = self.send(request).await {
-                            return Some(Err(unreachable.into()));
-                        }
-                    }
-                    None => self.ended = true,
-                },
+                request = self.input.next(), if has_room => {
+                    self.ended = request.is_none();
+                    request.and_then(|request| self.hold_if_empty(request))
+                }
+                () = wait_to_send(held_until, self.commit_may_wait) => self.held.take().map(|(request, _)| request),
+            };
+            if let Some(request) = request
+                && let Err(unreachable) = self.send(request).await
+            {
+                return Some(Err(unreachable.into()));
             }
         }
+    }
+
+    /// Returns the request if it is to be sent now. It replaces a held one, since it has the same commit index or a later one.
+    fn hold_if_empty(
+        &mut self,
+        request: AppendEntriesRequest<Cell>,
+    ) -> Option<AppendEntriesRequest<Cell>> {
+        let until = self.held.take().map(|(_, until)| until);
+        if !self.commit_may_wait || !request.entries.is_empty() {
+            return Some(request);
+        }
+        self.held = Some((
+            request,
+            until.unwrap_or_else(|| Instant::now() + COMMIT_DELAY),
+        ));
+        None
     }
 
     async fn send(&mut self, request: AppendEntriesRequest<Cell>) -> Result<(), Unreachable<Cell>> {
@@ -161,9 +187,12 @@ where
         let Response::Append(answer) = answer else {
             return Err(unreachable(&"it answered another question").into());
         };
+        self.commit_may_wait = matches!(answer, AppendResponse::CommitMayWait(_));
         Ok(match (answer, request.before) {
             (AppendResponse::Success, _) => Ok(request.last),
-            (AppendResponse::PartialSuccess(upto), _) => Ok(upto),
+            (AppendResponse::PartialSuccess(upto) | AppendResponse::CommitMayWait(upto), _) => {
+                Ok(upto)
+            }
             (AppendResponse::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
             (AppendResponse::Conflict, Some(before)) => Err(AppendError::Conflict {
                 log_id: before,
@@ -188,5 +217,14 @@ async fn next_response(
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => Err("the connection for appends ended".to_owned()),
         Err(late) => Err(late.to_string()),
+    }
+}
+
+/// Waits until a held append is due. Never resolves if there is none.
+async fn wait_to_send(held_until: Option<Instant>, may_wait: bool) {
+    match held_until {
+        Some(until) if may_wait => sleep_until(until).await,
+        Some(_) => {}
+        None => future::pending().await,
     }
 }

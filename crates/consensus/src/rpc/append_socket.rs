@@ -7,14 +7,14 @@
 //! The follower closes it after a minute without a message, which costs the leader one handshake.
 //!
 //! If the handshake's response has [`DELTAS_HEADER`], transactions go as [deltas](crate::delta) against what this connection
-//! has carried.
+//! has carried. The handshake's request has [`LATE_COMMITS_HEADER`].
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::ws::{self, WebSocket};
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt, stream};
 use tidemark_host::eager::eager;
@@ -27,6 +27,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
+use super::late_commit::LATE_COMMITS_HEADER;
 use crate::error::RpcError;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::{Channel, Consensus};
@@ -61,6 +62,10 @@ pub(crate) async fn open(
     let mut request = url.into_client_request().map_err(|e| described(&e))?;
     let address = Address::of(request.uri()).map_err(|e| described(&e))?;
     request.headers_mut().extend(headers);
+    let (name, value) = LATE_COMMITS_HEADER;
+    request
+        .headers_mut()
+        .insert(name, HeaderValue::from_static(value));
     let stream = connector.connect(&address).await;
     let stream = stream.map_err(|e| described(&e))?;
     let limits = WebSocketConfig::default()
@@ -138,14 +143,14 @@ async fn forward_messages(
 }
 
 /// Answers a leader's appends until it disconnects or an append fails.
-pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
+pub(crate) async fn serve(consensus: Consensus, socket: WebSocket, has_late_commits: bool) {
     let (mut sink, mut source) = socket.split();
     let (requests, incoming) = mpsc::channel(READ_AHEAD);
     let incoming = stream::unfold(incoming, |mut incoming| async move {
         let message: Bytes = incoming.recv().await?;
         Some((message, incoming))
     });
-    let mut answers = pin!(consensus.handle_appends(incoming));
+    let mut answers = pin!(consensus.handle_appends(incoming, has_late_commits));
     let read = async {
         loop {
             let message = match timeout(IDLE_TIMEOUT, source.next()).await {

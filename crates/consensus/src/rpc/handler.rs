@@ -7,7 +7,7 @@ use futures_util::{Stream, StreamExt, future, stream};
 use openraft::errors::RaftError;
 use openraft::raft::VoteRequest;
 
-use super::message::{Request, Response};
+use super::message::{AppendResponse, Request, Response};
 use crate::Consensus;
 use crate::delta::{Decoder, KIND_DELTA};
 use crate::error::RpcError;
@@ -49,10 +49,12 @@ impl Consensus {
     }
 
     /// Handles the appends that arrive on a [`crate::Channel`], in order. The responses end with the requests, after the
-    /// first append that is refused, or before the first for which the disk has no room.
+    /// first append that is refused, or before the first for which the disk has no room. `has_late_commits` says whether the leader
+    /// understands [`AppendResponse::CommitMayWait`].
     pub(crate) fn handle_appends(
         &self,
         requests: impl Stream<Item = Bytes> + Send + 'static,
+        has_late_commits: bool,
     ) -> impl Stream<Item = Result<Bytes, RpcError>> + Send + 'static {
         let unreadable = Arc::new(OnceLock::new());
         let (found, consensus) = (Arc::clone(&unreadable), self.clone());
@@ -70,9 +72,15 @@ impl Consensus {
             };
             future::ready(append)
         });
-        let answers = self.inner.raft.stream_append(appends).map(|appended| {
-            let answer = Response::Append(appended.map_err(|_fatal| RpcError::Stopped)?.into());
-            answer.encode().map_err(RpcError::Message)
+        let inner = self.inner.clone();
+        let answers = self.inner.raft.stream_append(appends).map(move |appended| {
+            let answer = match appended.map_err(|_fatal| RpcError::Stopped)? {
+                Ok(upto) if has_late_commits && inner.last_session.lets_commits_wait() => {
+                    AppendResponse::CommitMayWait(upto)
+                }
+                appended => appended.into(),
+            };
+            Response::Append(answer).encode().map_err(RpcError::Message)
         });
         let mut unreadable = Some(unreadable);
         answers.chain(stream::poll_fn(move |_context| {

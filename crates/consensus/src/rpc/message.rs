@@ -41,6 +41,7 @@ const APPENDED: u8 = 0;
 const APPENDED_PART: u8 = 1;
 const CONFLICT: u8 = 2;
 const HIGHER_VOTE: u8 = 3;
+const COMMIT_MAY_WAIT: u8 = 4;
 
 const INSTALLED: u8 = 0;
 const INSTALLING: u8 = 1;
@@ -145,6 +146,8 @@ pub(crate) enum AppendResponse {
     Success,
     /// The follower has the entries up to this one on disk.
     PartialSuccess(Option<LogId>),
+    /// Like [`Self::PartialSuccess`], and the next commit index [may wait](super::late_commit) for an append.
+    CommitMayWait(Option<LogId>),
     /// The follower lacks the entry that precedes the request's entries.
     Conflict,
     HigherVote(CellVote),
@@ -299,6 +302,10 @@ impl Response {
                         w.write_all(&[APPENDED_PART])?;
                         put_log_id(&mut w, upto.as_ref())?;
                     }
+                    AppendResponse::CommitMayWait(upto) => {
+                        w.write_all(&[COMMIT_MAY_WAIT])?;
+                        put_log_id(&mut w, upto.as_ref())?;
+                    }
                     AppendResponse::Conflict => w.write_all(&[CONFLICT])?,
                     AppendResponse::HigherVote(vote) => {
                         w.write_all(&[HIGHER_VOTE])?;
@@ -345,6 +352,7 @@ impl Response {
             KIND_APPEND => Self::Append(match take::<1>(&mut r)? {
                 [APPENDED] => AppendResponse::Success,
                 [APPENDED_PART] => AppendResponse::PartialSuccess(get_log_id(&mut r)?),
+                [COMMIT_MAY_WAIT] => AppendResponse::CommitMayWait(get_log_id(&mut r)?),
                 [CONFLICT] => AppendResponse::Conflict,
                 [HIGHER_VOTE] => AppendResponse::HigherVote(get_vote(&mut r)?),
                 [got] => return Err(damaged(format!("append answered with {got}"))),
@@ -613,6 +621,7 @@ mod tests {
             Response::Append(AppendResponse::Success),
             Response::Append(AppendResponse::PartialSuccess(Some(at(1, 2)))),
             Response::Append(AppendResponse::PartialSuccess(None)),
+            Response::Append(AppendResponse::CommitMayWait(Some(at(1, 2)))),
             Response::Append(AppendResponse::Conflict),
             Response::Append(AppendResponse::HigherVote(vote)),
             Response::Capabilities { kind: 18 },

@@ -10,6 +10,7 @@ mod append_socket;
 pub(crate) mod capabilities;
 mod handler;
 pub(crate) mod http_transport;
+pub(crate) mod late_commit;
 pub(crate) mod message;
 pub(crate) mod network;
 pub(crate) mod server;

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::extract::ws::WebSocketUpgrade;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -16,6 +16,7 @@ use tidemark_protocol::with_causes;
 
 use super::append_socket::{self, APPEND_PATH, DELTAS_HEADER};
 use super::http_transport::RAFT_PATH;
+use super::late_commit::LATE_COMMITS_HEADER;
 use crate::Consensus;
 use crate::error::RpcError;
 
@@ -61,8 +62,11 @@ async fn raft(State(consensus): State<Consensus>, body: Body) -> Response {
 async fn appends(
     State(consensus): State<Consensus>,
     Extension(mut admitted): Extension<AuthorizedPeer>,
+    headers: HeaderMap,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
+    let (name, value) = LATE_COMMITS_HEADER;
+    let has_late_commits = headers.get(name).is_some_and(|it| it == value);
     match upgrade {
         Ok(upgrade) => {
             let accepted = upgrade
@@ -73,7 +77,7 @@ async fn appends(
                     let runtime = consensus.inner.runtime.clone();
                     let served = async move {
                         tokio::select! {
-                            () = append_socket::serve(consensus, socket) => {}
+                            () = append_socket::serve(consensus, socket, has_late_commits) => {}
                             // The connection's secret is no longer accepted. The leader reconnects with the current one.
                             () = admitted.revoked() => {}
                         }

@@ -117,7 +117,7 @@ impl Transport for OneChannel {
     }
 }
 
-fn peer(to_open: Option<Channel>, channel: Option<Channel>) -> Peer {
+pub(super) fn peer(to_open: Option<Channel>, channel: Option<Channel>) -> Peer {
     Peer {
         lease: std::sync::Arc::default(),
         transport: Arc::new(OneChannel(Mutex::new(to_open))),
