@@ -328,6 +328,7 @@ fn digits(text: &[u8]) -> usize {
 }
 
 /// Whether the first byte of `text` can be part of a word.
+#[inline]
 fn begins_word(text: &[u8]) -> bool {
     match text {
         [] => false,

@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 
 use axum::http::HeaderMap;
 use parking_lot::Mutex;
-use tidemark_protocol::{RequestId, headers};
+use tidemark_protocol::RequestId;
 
 use crate::http::header;
 
@@ -29,7 +29,7 @@ impl RunningRequests {
 
     /// Lists a request until the result is dropped. Returns `None` if the request has no id.
     pub(crate) fn track(&self, head: &HeaderMap) -> Option<Running<'_>> {
-        let id: RequestId = header::parsed(head, headers::REQUEST_ID)?;
+        let id: RequestId = header::parsed(head, header::REQUEST_ID)?;
         *self.tries.lock().entry(id).or_default() += 1;
         Some(Running { requests: self, id })
     }

@@ -75,9 +75,9 @@ pub fn note_delivered(response: &mut Response, delivered: Delivered) {
     // Avoid formatting in the common case: a read that did not wait and is not stale.
     let at_once = delivered.waited < Duration::from_millis(1) && delivered.forwarded.is_none();
     let text = if at_once && delivered.staleness.is_none() {
-        HeaderValue::from_static("waited-ms=0")
+        const { HeaderValue::from_static("waited-ms=0") }
     } else if at_once && delivered.staleness == Some(Duration::ZERO) {
-        HeaderValue::from_static("waited-ms=0, staleness-ms=0")
+        const { HeaderValue::from_static("waited-ms=0, staleness-ms=0") }
     } else {
         HeaderValue::try_from(delivered.to_string()).expect("plain ASCII")
     };

@@ -13,6 +13,7 @@ pub const CLUSTER: HeaderName = HeaderName::from_static(headers::CLUSTER);
 pub const DELIVERED: HeaderName = HeaderName::from_static(headers::DELIVERED);
 pub const ENTRY_REGION: HeaderName = HeaderName::from_static(headers::ENTRY_REGION);
 pub const FORWARDED_BY: HeaderName = HeaderName::from_static(headers::FORWARDED_BY);
+pub const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 pub const RETRY: HeaderName = HeaderName::from_static(headers::RETRY);
 pub const TICKET: HeaderName = HeaderName::from_static(headers::TICKET);
 pub const WROTE: HeaderName = HeaderName::from_static(headers::WROTE);
