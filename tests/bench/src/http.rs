@@ -160,13 +160,21 @@ pub(crate) async fn run(
             )
         };
         let update = "UPDATE item SET value = value + 1 WHERE id = :id";
+        let read = "SELECT id, value FROM item WHERE id = :id";
         lines.extend([
             same(
                 "PostgreSQL's point read",
                 "point read",
                 Transport::Socket,
                 ROWS,
-                "SELECT id, value FROM item WHERE id = :id",
+                read,
+            ),
+            same(
+                "PostgreSQL's point read by TCP",
+                "point read",
+                Transport::Tcp,
+                ROWS,
+                read,
             ),
             same(
                 "PostgreSQL's range",
