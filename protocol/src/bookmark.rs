@@ -16,6 +16,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher24;
 
+use crate::env::Random;
 use crate::id::{ClusterId, DatabaseId, LocalId};
 use crate::position::{Epoch, Position, Seq, StateChecksum};
 
@@ -182,10 +183,27 @@ impl fmt::Display for Bookmark {
     }
 }
 
+impl Bookmark {
+    /// Returns a new name for an import or export that begins in this state. That name also parses as this bookmark.
+    pub fn job_name(&self, random: &dyn Random) -> String {
+        format!("{self}-{:032x}", u128::from_le_bytes(random.bytes16()))
+    }
+}
+
+/// Removes the number that [`Bookmark::job_name`] adds, if the text has one.
+fn without_job_number(text: &str) -> &str {
+    let is_number = |it: &str| it.len() == 32 && it.bytes().all(|it| it.is_ascii_hexdigit());
+    match text.split_at_checked(Bookmark::TEXT_LENGTH) {
+        Some((bookmark, rest)) if rest.strip_prefix('-').is_some_and(is_number) => bookmark,
+        _ => text,
+    }
+}
+
 impl FromStr for Bookmark {
     type Err = BookmarkError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = without_job_number(text);
         let characters = text.chars().count();
         if characters != Self::TEXT_LENGTH {
             return Err(BookmarkError::Length { got: characters });

@@ -27,7 +27,8 @@ pub fn check(bytes: &[u8]) {
 
 fn texts(text: &str) {
     if let Ok(bookmark) = text.parse::<Bookmark>() {
-        assert_eq!(bookmark.to_string(), text);
+        // The name of a job has a number after its bookmark.
+        assert!(text.starts_with(&bookmark.to_string()));
         let _ = bookmark.verify(&BookmarkKey::new([7; 16]), DatabaseId::CATALOGUE);
         assert_eq!(text.parse(), Ok(ReadContract::Bookmark(bookmark)));
     }

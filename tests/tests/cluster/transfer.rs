@@ -281,7 +281,7 @@ async fn import_whose_leader_dies_leaves_nothing_and_may_be_done_again() {
     cell.voters[leader].kill();
     cell.successor(leader).await;
     let poll = json!({ "action": "poll", "current_bookmark": begun["at_bookmark"] });
-    let told = tool.ask("shop", "import", poll).await;
+    let told = tool.ask("shop", "import", poll.clone()).await;
     assert_eq!(told["success"], false, "{told}");
     assert_eq!(told["error"], "Not currently importing anything.");
     let left = "SELECT count(*) AS n FROM sqlite_schema WHERE name = 'half'";
@@ -290,4 +290,11 @@ async fn import_whose_leader_dies_leaves_nothing_and_may_be_done_again() {
     let again = "CREATE TABLE half (a); INSERT INTO half VALUES (1);";
     let done = tool.import("shop", again).await;
     assert_eq!(done["num_queries"], 2);
+    // Both imports began in the same state, but the first one's client must not get the second one's success.
+    let told = tool.ask("shop", "import", poll).await;
+    assert_eq!(told["error"], "Not currently importing anything.", "{told}");
+    // The name of a job still serves as a bookmark.
+    let read = tool.api.query("shop", "SELECT 1 AS n");
+    let read = read.bookmark(begun["at_bookmark"].as_str().expect("a job"));
+    assert_eq!(read.ok().await.rows(), &[json!({ "n": 1 })]);
 }

@@ -218,7 +218,11 @@ fn begin(
     transfers.make_room()?;
     let mut state = transfers.state.lock();
     let permit = Arc::new(transfers.enter()?);
-    let Ok(job) = state.exports.begin(database, (), at, BootInstant::now()) else {
+    let random = &*gateway.environment.random;
+    let Ok(job) = state
+        .exports
+        .begin(database, (), at, random, BootInstant::now())
+    else {
         return Ok(Err(Busy));
     };
     state.exports.set_table_tag(job, caller.table_tag());

@@ -253,7 +253,8 @@ fn begin(
         return Ok(StartOutcome::NoFile);
     };
     upload.retry = upload.retry.or(call.options.retry);
-    let Ok(job) = state.imports.begin(database, etag, at, now) else {
+    let random = &*gateway.environment.random;
+    let Ok(job) = state.imports.begin(database, etag, at, random, now) else {
         return Ok(StartOutcome::Busy);
     };
     state.imports.set_table_tag(job, call.caller.table_tag());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use parking_lot::Mutex;
-use tidemark_host::BootInstant;
+use tidemark_host::{BootInstant, SystemRandom};
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, Epoch, Position, RequestId, Seq, StateChecksum,
 };
@@ -39,7 +39,8 @@ fn begun(
     key: u8,
     now: BootInstant,
 ) -> crate::transfer_state::jobs::JobId {
-    jobs.begin(database(0), key, bookmark(), now).unwrap()
+    jobs.begin(database(0), key, bookmark(), &SystemRandom, now)
+        .unwrap()
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn result_is_repeated_for_a_while_with_the_same_messages() {
         Some((job, Stage::Over))
     );
     assert_eq!(jobs.poll(job, now + REFETCH_TTL), None);
-    let at = bookmark().to_string();
+    let at = jobs.poll(job, now).unwrap().at;
     assert_eq!(jobs.named(database(0), &at, now), Some(job));
     assert_eq!(jobs.named(database(0), &at, now + REFETCH_TTL), None);
     assert_eq!(jobs.find_by_key(database(0), &1, now + REFETCH_TTL), None);
@@ -78,9 +79,10 @@ fn second_job_of_a_database_waits_for_the_end_of_the_first() {
     let now = BootInstant::now();
     let mut jobs = Jobs::default();
     let first = begun(&mut jobs, 1, now);
-    let second = jobs.begin(database(0), 2, bookmark(), now);
+    let second = jobs.begin(database(0), 2, bookmark(), &SystemRandom, now);
     assert_eq!(second, Err(Busy));
-    jobs.begin(database(1), 2, bookmark(), now).unwrap();
+    jobs.begin(database(1), 2, bookmark(), &SystemRandom, now)
+        .unwrap();
     jobs.end(first, Err("no".to_owned()), now);
     assert_eq!(
         jobs.find_by_key(database(0), &1, now),
@@ -116,7 +118,7 @@ fn unfetched_result_is_forgotten() {
     jobs.end(job, Ok("done"), now);
     assert_eq!(jobs.find_by_key(database(0), &1, now + RESULT_TTL), None);
     assert_eq!(jobs.poll(job, now + RESULT_TTL), None);
-    jobs.begin(database(1), 1, bookmark(), now + RESULT_TTL)
+    jobs.begin(database(1), 1, bookmark(), &SystemRandom, now + RESULT_TTL)
         .unwrap();
     assert_eq!(jobs.find_by_key(database(0), &1, now), None);
 }

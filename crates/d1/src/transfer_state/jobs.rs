@@ -1,13 +1,16 @@
 //! Tracks import or export jobs, with their progress messages and results. A database runs at most one job at a time.
 //!
-//! A client identifies its job by the bookmark at which the job began. A result is kept for up to [`RESULT_TTL`]. After the first
-//! fetch it stays for [`REFETCH_TTL`], in case the response was lost.
+//! A client identifies its job by the bookmark at which the job began, and a random number. The bookmark alone would not do: after a
+//! restart or a change of leader, a poll could get the result of another job that began in the same state.
+//!
+//! A result is kept for up to [`RESULT_TTL`]. After the first fetch it stays for [`REFETCH_TTL`], in case the response was lost.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use tidemark_gateway::access::Owner;
 use tidemark_host::BootInstant;
+use tidemark_protocol::env::Random;
 use tidemark_protocol::{Bookmark, DatabaseId};
 
 /// How long an unfetched result is kept.
@@ -69,7 +72,7 @@ pub(crate) enum Stage {
 /// What a poll returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct JobStatus<R> {
-    /// The bookmark that the job began with, by which a client names it.
+    /// The name by which a client polls the job.
     pub(crate) at: String,
     /// The messages since the last poll.
     pub(crate) messages: Vec<String>,
@@ -112,6 +115,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         database: DatabaseId,
         key: K,
         at: Bookmark,
+        random: &dyn Random,
         now: BootInstant,
     ) -> Result<JobId, Busy> {
         if self.is_running(database) {
@@ -127,15 +131,10 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         if jobs.len() == RESULTS_MAX {
             jobs.remove(0);
         }
-        let mut at = at.to_string();
-        // Clients poll by bookmark, so add a suffix if another job began at the same one.
-        if jobs.iter().any(|job| job.at == at) {
-            at = format!("{at}-{number:x}");
-        }
         jobs.push(Job {
             number,
             key,
-            at,
+            at: at.job_name(random),
             unread: Vec::new(),
             polled: now,
             table_tag: None,
@@ -182,7 +181,7 @@ impl<K: PartialEq, R: Clone> Jobs<K, R> {
         })
     }
 
-    /// Returns the job for which a client was given this bookmark.
+    /// Returns the job for which a client was given this name.
     pub(crate) fn named(&self, database: DatabaseId, at: &str, now: BootInstant) -> Option<JobId> {
         let mut jobs = self.of.get(&database)?.iter();
         let job = jobs.find(|job| job.at == at && job.is_known(now))?;

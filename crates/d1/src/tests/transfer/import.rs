@@ -26,7 +26,10 @@ async fn uploaded_file_is_imported_once_and_its_result_can_be_fetched_again() {
     let ended = world.ingest(SQL.as_bytes()).await;
     assert_eq!(ended["status"], json!("complete"), "{ended}");
     assert_eq!(ended["success"], json!(true));
-    assert_eq!(ended["at_bookmark"], json!(bookmark().to_string()));
+    assert_eq!(
+        ended["at_bookmark"].as_str().unwrap().parse(),
+        Ok(bookmark())
+    );
     let messages = json!(["Starting import...", "Processed 2 queries."]);
     assert_eq!(ended["messages"], messages);
     let result = &ended["result"];
@@ -39,7 +42,7 @@ async fn uploaded_file_is_imported_once_and_its_result_can_be_fetched_again() {
     assert!(script.call.request.is_some());
     world.has_files(0).await;
     // Polls and ingests can be repeated, since a response may be lost.
-    for again in [world.poll().await, world.ingest(SQL.as_bytes()).await] {
+    for again in [world.poll(&ended).await, world.ingest(SQL.as_bytes()).await] {
         assert_eq!(again, ended);
     }
     let told = world.poll_at("of another").await;
@@ -230,7 +233,7 @@ async fn import_goes_on_between_polls_and_is_the_only_one() {
         (&json!(false), &json!(words))
     );
     until.add_permits(1);
-    assert_eq!(world.poll().await["status"], json!("complete"));
+    assert_eq!(world.poll(&begun).await["status"], json!("complete"));
     assert_eq!(world.scripts().len(), 1);
 }
 
@@ -246,7 +249,7 @@ async fn failed_import_says_why_in_sqlites_words() {
     assert_eq!(ended["status"], json!("error"));
     assert_eq!(ended["error"], json!(words));
     assert_eq!(ended["errors"], json!([words]));
-    assert_eq!(world.poll().await, ended);
+    assert_eq!(world.poll(&ended).await, ended);
     world.has_files(0).await;
 }
 

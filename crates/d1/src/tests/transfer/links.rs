@@ -65,7 +65,7 @@ async fn every_node_imports_and_exports_through_the_one_that_leads() {
     assert_eq!((leader.spooled(), follower.spooled()), (1, 0));
     let ended = follower.ingest(&file).await;
     assert_eq!(ended["status"], json!("complete"), "{ended}");
-    assert_eq!(follower.poll().await, ended);
+    assert_eq!(follower.poll(&ended).await, ended);
     assert_eq!(leader.scripts().len(), 1);
     assert!(follower.scripts().is_empty());
 

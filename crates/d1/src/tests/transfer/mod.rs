@@ -93,8 +93,10 @@ impl World {
             .await
     }
 
-    async fn poll(&self) -> Value {
-        self.poll_at(&bookmark().to_string()).await
+    /// Polls the job of this report.
+    async fn poll(&self, report: &Value) -> Value {
+        self.poll_at(report["at_bookmark"].as_str().expect("a job"))
+            .await
     }
 
     async fn poll_at(&self, at: &str) -> Value {
