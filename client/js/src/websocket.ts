@@ -27,7 +27,7 @@ export function dialer(fetch: Fetch, given?: SocketClass): Dial {
   const upgrades = !given && "WebSocketPair" in globalThis;
   const Class: SocketClass | undefined = given ?? globalThis.WebSocket;
   if (!Class) {
-    const advice = "use Node.js 22, run node with --experimental-websocket, or give connect() the option WebSocket";
+    const advice = "use Node.js 26 or later, or give connect() the option WebSocket";
     throw refused("D1_ERROR", `this runtime has no WebSocket: ${advice}`);
   }
   return async (url, events, signal) => {
