@@ -3,7 +3,7 @@
 #     docker build --file deploy/Dockerfile --tag tidemark:local .
 #
 # Without them, `deploy/image.sh` makes the same image of a program that was built on this machine.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc g++ libc6-dev make \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source

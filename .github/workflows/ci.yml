@@ -23,7 +23,7 @@ concurrency:
 
 env:
   # A newer compiler has new lints, so it is changed on purpose.
-  RUST: 1.95.0
+  RUST: 1.100.1
   CARGO_INCREMENTAL: 0
 
 jobs:
@@ -51,7 +51,7 @@ jobs:
     timeout-minutes: 120
     # The gate needs root on Debian. Its tests mount file systems, create cgroups and start a Docker engine.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
@@ -59,7 +59,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup component add clippy rustfmt && git config --global --add safe.directory "$PWD"
       - shell: bash

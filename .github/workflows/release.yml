@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  RUST: 1.95.0
+  RUST: 1.100.1
 
 jobs:
   linux:

@@ -1,8 +1,7 @@
 //! Chooses the certificate authorities that a client trusts.
 
 use reqwest::{Certificate, Client, ClientBuilder};
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, ring};
 use tidemark_protocol::with_causes;
 
 use crate::error::Error;
@@ -50,10 +49,14 @@ pub(crate) fn build(
 }
 
 /// Installs the process-wide crypto provider that reqwest needs, unless one is installed already.
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange needs a long build of C"
+)]
 fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
         // An error only means that another thread installed a provider first.
-        let _ = default_provider().install_default();
+        let _ = ring::default_provider().install_default();
     }
 }
 

@@ -90,7 +90,7 @@ impl App {
             true => {}
             false => self.check_is_for_app(kind, &payload)?,
         }
-        let user = self.user_of(&payload, Some(key).filter(|_| !is_test_user), now_ms)?;
+        let user = self.user_of(&payload, (!is_test_user).then_some(key), now_ms)?;
         user.check(now_ms).map(|()| user)
     }
 

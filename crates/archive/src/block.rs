@@ -313,9 +313,12 @@ fn apply_diff(image: &mut [u8; PAGE_SIZE], mask: u32, from: &mut impl Read) -> i
     let mut changed = [0; PAGE_SIZE];
     let changed = &mut changed[..mask.count_ones() as usize * DIFF_PART_BYTES];
     from.read_exact(changed)?;
-    let parts = image.chunks_exact_mut(DIFF_PART_BYTES).enumerate();
-    let named = parts.filter(|(bit, _)| mask >> bit & 1 == 1);
-    for ((_, part), changed) in named.zip(changed.chunks_exact(DIFF_PART_BYTES)) {
+    let (parts, _) = image.as_chunks_mut::<DIFF_PART_BYTES>();
+    let named = parts
+        .iter_mut()
+        .enumerate()
+        .filter(|(bit, _)| mask >> bit & 1 == 1);
+    for ((_, part), changed) in named.zip(changed.as_chunks::<DIFF_PART_BYTES>().0) {
         part.iter_mut()
             .zip(changed)
             .for_each(|(byte, changed)| *byte ^= changed);

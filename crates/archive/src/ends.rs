@@ -144,7 +144,7 @@ mod tests {
 
         let border = first.encode().len();
         for at in 0..GOLDEN.len() {
-            let sound = Some(first.clone()).filter(|_| at >= border);
+            let sound = (at >= border).then(|| first.clone());
             let mut flipped = GOLDEN.to_vec();
             flipped[at] ^= 0x80;
             for (bytes, is_ok) in [(&flipped[..], false), (&GOLDEN[..at], at == border)] {

@@ -201,8 +201,8 @@ impl Image {
         }
         let count = FRAME_PAGES.min(self.header.pages - self.next + 1);
         let frame = self.next_frame(count as usize * PAGE_SIZE)?;
-        for (number, image) in (self.next..).zip(frame.chunks_exact(PAGE_SIZE)) {
-            page(PageNo(number), image.try_into().expect("a page"))?;
+        for (number, image) in (self.next..).zip(frame.as_chunks::<PAGE_SIZE>().0) {
+            page(PageNo(number), image)?;
         }
         self.next += count;
         Ok(true)

@@ -91,7 +91,7 @@ impl Consensus {
             return true;
         }
         let fits = |credit: u64| (credit >= own + later).then(|| credit - own);
-        if guard.credit.fetch_update(Relaxed, Relaxed, fits).is_ok() {
+        if guard.credit.try_update(Relaxed, Relaxed, fits).is_ok() {
             return true;
         }
         let room = self.disk_space().free_for_log();

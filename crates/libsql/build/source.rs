@@ -10,7 +10,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The version of `libsql-ffi` that the patches are written for.
-const VERSION: &str = "0.10.0";
+const VERSION: &str = "0.10.1";
 
 /// Returns the crate's directory. The small package is written to `scratch`.
 pub(crate) fn find(scratch: &Path) -> Result<PathBuf, Box<dyn Error>> {

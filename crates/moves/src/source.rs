@@ -295,7 +295,7 @@ impl Leader {
             .await?;
         self.send_pages(row, base, theirs.to_vec(), true, output)
             .await?;
-        let _hold = Some(held.hold).filter(|_| !sabotage::releases_in_doubt());
+        let _hold = (!sabotage::releases_in_doubt()).then_some(held.hold);
         sleep(POLL_INTERVAL).await;
         self.write(steps::give(row, held.position, self.now_ms()))
             .await

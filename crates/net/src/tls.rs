@@ -38,10 +38,14 @@ const HTTP_2: &[u8] = b"h2";
 pub fn install_crypto_provider() {
     if CryptoProvider::get_default().is_none() {
         // This fails only if another thread has just installed a provider, which is fine.
-        let _ = ring::default_provider().install_default();
+        let _ = Arc::unwrap_or_clone(provider()).install_default();
     }
 }
 
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange needs a long build of C"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -116,7 +116,7 @@ impl Secrets {
 
     async fn reload_one(&self, file: &Option<File>) -> Infallible {
         let Some(File { kind, path, first }) = file else {
-            return pending().await;
+            pending::<Infallible>().await
         };
         let setting = kind.setting();
         tidemark_net::follow_files(&[path], vec![first.clone()], |content| {

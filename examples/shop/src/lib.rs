@@ -21,7 +21,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router, middleware};
-use maud::Markup;
+use maud::Html;
 use serde::Deserialize;
 use tidemark_client::{Client, Database, Error};
 use uuid::Uuid;
@@ -58,11 +58,11 @@ impl Shop {
     }
 }
 
-async fn products(Extension(visit): Extension<Visit>) -> Result<Markup, Problem> {
+async fn products(Extension(visit): Extension<Visit>) -> Result<Html, Problem> {
     Ok(page::products(&store::products(&visit).await?))
 }
 
-async fn cart(Extension(visit): Extension<Visit>) -> Result<Markup, Problem> {
+async fn cart(Extension(visit): Extension<Visit>) -> Result<Html, Problem> {
     // Generate the order id when the form is shown, so that submitting it twice places one order.
     let order = Uuid::new_v4();
     Ok(page::cart(&store::cart(&visit).await?, order))
@@ -117,14 +117,14 @@ async fn place_order(
     Ok(Redirect::to(&format!("/orders/{order}")))
 }
 
-async fn orders(Extension(visit): Extension<Visit>) -> Result<Markup, Problem> {
+async fn orders(Extension(visit): Extension<Visit>) -> Result<Html, Problem> {
     Ok(page::orders(&store::orders(&visit).await?))
 }
 
 async fn order(
     Extension(visit): Extension<Visit>,
     Path(order): Path<Uuid>,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let lines = store::order_lines(&visit, order).await?;
     if lines.rows.is_empty() {
         return Err(Problem::NoOrder);

@@ -1,12 +1,12 @@
 //! The HTML pages. maud escapes interpolated values.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use tidemark_client::{Meta, QueryResult};
 use uuid::Uuid;
 
 use crate::store::{Line, Order, Product};
 
-pub(crate) fn products(products: &QueryResult<Product>) -> Markup {
+pub(crate) fn products(products: &QueryResult<Product>) -> Html {
     page(
         "For sale",
         Some(&products.meta),
@@ -29,7 +29,7 @@ pub(crate) fn products(products: &QueryResult<Product>) -> Markup {
     )
 }
 
-pub(crate) fn cart(cart: &QueryResult<Line>, order: Uuid) -> Markup {
+pub(crate) fn cart(cart: &QueryResult<Line>, order: Uuid) -> Html {
     page(
         "Your cart",
         Some(&cart.meta),
@@ -52,7 +52,7 @@ pub(crate) fn cart(cart: &QueryResult<Line>, order: Uuid) -> Markup {
     )
 }
 
-pub(crate) fn orders(orders: &QueryResult<Order>) -> Markup {
+pub(crate) fn orders(orders: &QueryResult<Order>) -> Html {
     page(
         "Your orders",
         Some(&orders.meta),
@@ -77,7 +77,7 @@ pub(crate) fn orders(orders: &QueryResult<Order>) -> Markup {
     )
 }
 
-pub(crate) fn order(order: Uuid, bought: &QueryResult<Line>) -> Markup {
+pub(crate) fn order(order: Uuid, bought: &QueryResult<Line>) -> Html {
     page(
         "Thank you",
         Some(&bought.meta),
@@ -89,11 +89,11 @@ pub(crate) fn order(order: Uuid, bought: &QueryResult<Line>) -> Markup {
 }
 
 /// A page with only a message.
-pub(crate) fn message(title: &str, body: &Markup) -> Markup {
+pub(crate) fn message(title: &str, body: &Html) -> Html {
     page(title, None, body)
 }
 
-fn lines(lines: &[Line], last_cell: impl Fn(&Line) -> Markup) -> Markup {
+fn lines(lines: &[Line], last_cell: impl Fn(&Line) -> Html) -> Html {
     let total: i64 = lines.iter().map(|line| line.quantity * line.cents).sum();
     html! {
         table {
@@ -113,7 +113,7 @@ fn lines(lines: &[Line], last_cell: impl Fn(&Line) -> Markup) -> Markup {
     }
 }
 
-fn page(title: &str, meta: Option<&Meta>, body: &Markup) -> Markup {
+fn page(title: &str, meta: Option<&Meta>, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -137,7 +137,7 @@ fn page(title: &str, meta: Option<&Meta>, body: &Markup) -> Markup {
 }
 
 /// The footer text, which shows where the page's data was read.
-fn answered_by(meta: &Meta) -> Markup {
+fn answered_by(meta: &Meta) -> Html {
     let region = meta
         .served_by_region
         .as_deref()

@@ -41,7 +41,7 @@ impl BurstPacer {
         let count_down = |left: u32| left.checked_sub(1);
         if self
             .to_pace
-            .fetch_update(Relaxed, Relaxed, count_down)
+            .try_update(Relaxed, Relaxed, count_down)
             .is_ok()
             && let Ok(_turn) = timeout(WAIT_MAX, turn.acquire()).await
         {

@@ -56,7 +56,7 @@ fn chained(mut bytes: Vec<u8>, next: &Position) -> Vec<u8> {
     const HEAD: usize = 20;
     const ENTRY: usize = 36;
     bytes.truncate(bytes.len() - 4);
-    let mut entries = bytes[HEAD..].chunks_exact_mut(ENTRY);
+    let mut entries = bytes[HEAD..].as_chunks_mut::<ENTRY>().0.iter_mut();
     let catalogue = LocalId::CATALOGUE.to_bytes();
     let entry = entries.find(|entry| entry[..16] == catalogue).unwrap();
     entry[16..20].copy_from_slice(&next.epoch.0.to_le_bytes());

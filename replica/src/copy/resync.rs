@@ -53,7 +53,7 @@ impl Resync {
 
     pub(crate) fn pause(self) -> PausedResync {
         let mut receiver = self.receiver;
-        let old = Some(receiver.take_old()).filter(|_| self.was_damaged);
+        let old = self.was_damaged.then_some(receiver.take_old());
         PausedResync { receiver, old }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn set_aside(
     let mut held = held.await?;
     held.retain(|database| state.is_from(&stream, *database));
     let copied = back_up_unverified(state, held, Some(&restore), ancestry).await?;
-    let only_if_unproved = Some(&restore).filter(|_| copied.is_empty());
+    let only_if_unproved = copied.is_empty().then_some(&restore);
     let catalogue = Vec::from_iter(stream.holds_catalogue.then_some(LocalId::CATALOGUE));
     let catalogue = back_up_unverified(state, catalogue, only_if_unproved, ancestry).await?;
     let is_needed = !catalogue.is_empty() || !copied.is_empty();

@@ -39,8 +39,7 @@ pub struct Comparison {
 impl Comparison {
     /// Takes the `tidemark` program, the URL of a node, and a Python with the packages of `requirements.txt`.
     pub fn new(program: &Path, node: String, python: PathBuf) -> anyhow::Result<Self> {
-        // This fails only if the process has a provider already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        crate::install_crypto_provider();
         let database = Database {
             http: reqwest::Client::builder().timeout(ANSWER_WAIT).build()?,
             program: program.to_owned(),

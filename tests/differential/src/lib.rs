@@ -63,8 +63,7 @@ pub struct Settings {
 ///
 /// This blocks the calling thread. `runtime` must have worker threads of its own.
 pub fn run(settings: &Settings, runtime: &Handle) -> anyhow::Result<Vec<String>> {
-    // This fails only if the process has a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    install_crypto_provider();
     let bench = runtime.block_on(Bench::new(settings, Table::read()?))?;
     let started = Instant::now();
     let extent = match (&settings.only, settings.duration) {
@@ -149,4 +148,14 @@ async fn run_job(bench: &Bench, job: &Job, shrunk: &AtomicUsize) -> anyhow::Resu
         write!(text, "This program shows the first of them:\n{short}")?;
     }
     Ok(Some(text))
+}
+
+/// reqwest needs a provider, even without TLS.
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange needs a long build of C"
+)]
+fn install_crypto_provider() {
+    // This fails only if the process has a provider already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
 }

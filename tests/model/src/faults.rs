@@ -106,7 +106,7 @@ impl<'a> Faults<'a> {
         let release = move || {
             for (_, go) in waiting {
                 // The client has ended if it no longer waits.
-                let _ = go.send(Some(victim).filter(|_| !random.one_in(3)));
+                let _ = go.send((!random.one_in(3)).then_some(victim));
             }
         };
 

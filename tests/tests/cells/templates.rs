@@ -294,7 +294,7 @@ async fn first_use_creates_a_database_in_every_protocol() {
         ("POST ~/template/query", 403),
         (&format!("PUT {COPIES}/other"), 403),
     ] {
-        let body = Some(json!({ "sql": sql })).filter(|_| line.starts_with("POST"));
+        let body = line.starts_with("POST").then(|| json!({ "sql": sql }));
         assert_eq!(
             ask(replica, token, line, body.into()).await.status,
             status,

@@ -138,7 +138,7 @@ async fn top_names_a_moved_database_while_its_statement_still_runs() {
     let load = async {
         let (api, report) = (leader.api(), report.send());
         let writes = async {
-            for _ in 0.. {
+            loop {
                 api.query("writer", "UPDATE t SET v = v + 1").ok().await;
             }
         };

@@ -243,7 +243,7 @@ async fn a_voter_without_a_reserve_waits_for_room_and_still_reads_and_stops() {
         let waits = async || (waiting() > before).then_some(());
         // The log has room for some writes in the files that it has.
         let writes = async {
-            for _ in 0.. {
+            loop {
                 let update = api.query("shop", "UPDATE t SET v = randomblob(3000)");
                 drop(
                     update

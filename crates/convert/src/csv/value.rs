@@ -120,7 +120,7 @@ pub(super) fn hex_digits(text: &str) -> Option<&str> {
 
 /// Returns the number for which our export writes exactly this cell.
 pub(super) fn exported_number(cell: &Cell<'_>) -> Option<ValueRef<'static>> {
-    let text = Some(&*cell.text).filter(|_| !cell.is_quoted)?;
+    let text = (!cell.is_quoted).then_some(&*cell.text)?;
     if let Ok(integer) = text.parse::<i64>() {
         return (integer.to_string() == text).then_some(ValueRef::Integer(integer));
     }

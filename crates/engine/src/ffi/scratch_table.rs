@@ -31,8 +31,11 @@ pub(crate) fn create_in_scratch(sql: &CStr) -> Result<VtabLayout, String> {
     let columns = plain.query_texts(columns).map_err(failed)?;
     Ok(VtabLayout {
         tables: tables
-            .chunks_exact(2)
-            .map(|table| (table[0].clone(), table[1].clone()))
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .cloned()
+            .map(Into::into)
             .collect(),
         columns: columns
             .first()

@@ -272,9 +272,10 @@ fn decode(id: LocalId, bytes: &[u8]) -> Vec<Position> {
     let Some(entries) = bytes.strip_prefix(&header[..HEADER_BYTES]) else {
         return Vec::new();
     };
+    let (entries, _) = entries.as_chunks::<ENTRY_BYTES>();
     entries
-        .chunks_exact(ENTRY_BYTES)
-        .map_while(decode_entry)
+        .iter()
+        .map_while(|entry| decode_entry(entry))
         .collect()
 }
 

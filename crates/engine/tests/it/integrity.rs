@@ -209,7 +209,7 @@ impl StatePages for Failing {
     fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
         let left = self
             .1
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
         left.map_err(|_| io::Error::other("the disk fails"))?;
         *into = self.0.as_chunks().0[page.0 as usize - 1];
         Ok(())

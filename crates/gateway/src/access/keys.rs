@@ -154,7 +154,7 @@ impl SigningKey {
                 "want PEM, as `tidemark token key` writes it ({error})"
             ))
         })?;
-        let key = Some(item.contents()).filter(|_| item.tag() == PRIVATE);
+        let key = (item.tag() == PRIVATE).then(|| item.contents());
         let key = key.and_then(Self::of);
         key.ok_or_else(|| unusable("want a private key of Ed25519".to_owned()))
     }

@@ -102,7 +102,7 @@ impl RateLimit {
         let last = now.saturating_add(nanoseconds(BURST + RETRY_DELAY_MAX));
         let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
         // The closure never returns `None`, so the update cannot fail.
-        let _ = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+        let _ = used.try_update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 }
 

@@ -113,7 +113,7 @@ impl TestFailure {
 /// A restore test of the archive did not pass.
 #[derive(Debug)]
 enum TestError {
-    Failed(TestFailure),
+    Failed(Box<TestFailure>),
     /// The history could not be examined.
     Inconclusive(HistoryError),
 }
@@ -134,7 +134,7 @@ impl From<TestFailure> for TestError {
         {
             return Self::Inconclusive(finding.error.into());
         }
-        Self::Failed(finding)
+        Self::Failed(Box::new(finding))
     }
 }
 

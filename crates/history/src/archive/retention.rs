@@ -39,7 +39,7 @@ impl Archive {
         let checks_per_period = self.retention.as_secs() / CHECK_EVERY.as_secs();
         let checks_per_sweep =
             (checks_per_period / SWEEPS_PER_PERIOD).clamp(1, CHECKS_PER_SWEEP_MAX);
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             tick.tick().await;
             // Do not sweep on the first tick, to keep the load away from startup.
             let is_due = round > 0 && (round - 1) % checks_per_sweep == 0;

@@ -178,7 +178,7 @@ impl<P: Borrow<Pool>> Reservation<P> {
                 return None;
             }
         }
-        used.fetch_update(Relaxed, Relaxed, grown).ok()
+        used.try_update(Relaxed, Relaxed, grown).ok()
     }
 
     /// Adds `more` to this reservation. `before` is the pool's previous usage.

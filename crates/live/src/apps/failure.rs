@@ -188,6 +188,6 @@ fn for_log(failure: &Failure) -> String {
 fn admits(logged_ms: &AtomicU64, now_ms: u64) -> bool {
     let next = |last: u64| (last.abs_diff(now_ms) >= LOG_INTERVAL_MS).then_some(now_ms);
     logged_ms
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
         .is_ok()
 }

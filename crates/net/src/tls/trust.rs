@@ -74,7 +74,7 @@ impl Trust {
     /// Reloads the file whenever it changes. If the new content is unusable, it logs a warning and keeps the old authorities.
     pub async fn follow(&self) -> Infallible {
         let Some((path, first)) = &self.0.file else {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await
         };
         file_watch::follow(&[path], vec![first.clone()], |content: &Content| {
             match parse(path, &content[0], &self.0.provider) {

@@ -38,7 +38,7 @@ impl PagesBuilder {
 impl Pages {
     /// The pages in the order they were pushed.
     pub fn iter(&self) -> impl Iterator<Item = (PageNo, &[u8; PAGE_SIZE])> {
-        self.0.chunks_exact(ENTRY_BYTES).map(|entry| {
+        self.0.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| {
             let (number, image) = entry.split_at(4);
             (
                 PageNo(u32::from_le_bytes(number.try_into().expect("four bytes"))),

@@ -133,7 +133,7 @@ async fn sign_up_and_move(
     signed_up: &Cell<usize>,
     moves: &Cell<usize>,
 ) {
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let new = NewDatabase::named(format!("tenant-new-{number}")).template("template");
         let region = ["ENAM", "WEUR"][number % 2];
         let is_created = client

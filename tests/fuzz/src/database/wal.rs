@@ -23,7 +23,7 @@ pub(super) fn seal(wal: &mut [u8]) {
     sum.add(&header[..HEADER_SUMMED]);
     header[HEADER_SUMMED..].copy_from_slice(&sum.bytes());
     let salt: [u8; 8] = header[16..24].try_into().expect("eight bytes");
-    for frame in frames.chunks_exact_mut(FRAME_BYTES) {
+    for frame in frames.as_chunks_mut::<FRAME_BYTES>().0 {
         frame[8..16].copy_from_slice(&salt);
         sum.add(&frame[..FRAME_SUMMED]);
         sum.add(&frame[FRAME_HEADER_BYTES..]);
@@ -44,7 +44,7 @@ pub(super) fn lay_over(pages: &mut BTreeMap<u32, [u8; PAGE_SIZE]>, wal: &[u8]) {
         return;
     }
     let mut pending = Vec::new();
-    for frame in frames.chunks_exact(FRAME_BYTES) {
+    for frame in frames.as_chunks::<FRAME_BYTES>().0 {
         let (page, size) = (word(&frame[..4]), word(&frame[4..8]));
         if page == 0 {
             return; // no valid frame: what follows does not count

@@ -122,7 +122,7 @@ impl Client<'_> {
     pub(super) fn any_node(&self, only: Option<usize>) -> crate::Node {
         let mut nodes = self.run.cluster.nodes();
         let victim = self.run.victim.get().filter(|_| self.random.one_in(6));
-        let home = Some(self.home).filter(|_| self.random.one_in(2));
+        let home = self.random.one_in(2).then_some(self.home);
         nodes.swap_remove(
             only.or(victim)
                 .or(home)

@@ -3,6 +3,11 @@
 //!
 //! Like `second_client.rs`, it matches every variant and names every field where a program may.
 
+#![expect(
+    clippy::unneeded_wildcard_pattern,
+    reason = "a field that is named must still exist"
+)]
+
 use tidemark_client::{
     Branches, CellId, ChangeEvent, Client, DatabaseAccess, DatabaseLoad, DatabaseUsage, Erasure,
     Load, LoadOrder, LoadReport, MatchedDatabase, Meta, MoveReport, MoveState, NamedDatabase,

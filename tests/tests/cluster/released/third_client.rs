@@ -3,6 +3,11 @@
 //!
 //! Like `second_client.rs`, it matches every variant and names every field where a program may.
 
+#![expect(
+    clippy::unneeded_wildcard_pattern,
+    reason = "a field that is named must still exist"
+)]
+
 use std::time::Duration;
 
 use md5::{Digest, Md5};

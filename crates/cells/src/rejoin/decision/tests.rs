@@ -125,7 +125,7 @@ fn check(truth: &[Stay], known: &[Stay], recovered: &BTreeSet<CellId>) {
         let half = apply(known.to_vec(), &decision.actions[..done]);
         let again = decide(
             half.clone(),
-            Some(&row).filter(|_| !decision.unregisters),
+            (!decision.unregisters).then_some(&row),
             recovered,
             &lost_move_targets(&half),
         );
