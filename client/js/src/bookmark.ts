@@ -9,6 +9,9 @@ const BOOKMARK = /^[0-9a-f]{8}-[0-9a-f]{8}-[0-9a-f]{8}-[0-9a-f]{32}$/;
 
 export const isBookmark = (text: string): boolean => BOOKMARK.test(text);
 
+/** Removes the random number that follows the bookmark in the `at_bookmark` of an import or export. */
+export const withoutJobNumber = (text: string): string => text.replace(/^(.{59})-[0-9a-f]{32}$/, "$1");
+
 export class Bookmark {
   readonly #start: string;
   /** The greatest bookmark seen. Text order is age order. */
@@ -16,7 +19,7 @@ export class Bookmark {
   readonly #listeners = new Set<(bookmark: string) => void>();
 
   constructor(start: string) {
-    this.#start = start.trim() || "first-unconstrained";
+    this.#start = withoutJobNumber(start.trim()) || "first-unconstrained";
     if (!/^[\x21-\x7e]+$/.test(this.#start)) {
       throw refused("D1_SESSION_ERROR", `'${start}' is neither a bookmark nor a constraint`);
     }

@@ -8,7 +8,7 @@
  * - A mistake in one watch ends no other.
  */
 
-import { type Bookmark, isBookmark } from "./bookmark.js";
+import { type Bookmark, isBookmark, withoutJobNumber } from "./bookmark.js";
 import { refused, type TidemarkError } from "./error.js";
 import type { Nodes } from "./nodes.js";
 import type { Status } from "./status.js";
@@ -125,7 +125,7 @@ export class LiveSocket {
         return live.bookmark;
       },
       reach: async (wanted) => {
-        const bookmark = wanted ?? session?.newest ?? "";
+        const bookmark = withoutJobNumber(wanted ?? session?.newest ?? "");
         if (query.every !== undefined) throw refused("D1_ERROR", "a watch with 'every' cannot wait for a bookmark");
         if (bookmark !== "" && !isBookmark(bookmark)) throw refused("D1_ERROR", `'${bookmark}' is not a bookmark`);
         this.#reach(live, bookmark);

@@ -94,6 +94,19 @@ test("a session asks for its own write", async (context) => {
   assert.equal(await reached, at(5));
 });
 
+test("the at_bookmark of an import or export serves as a bookmark", async (context) => {
+  const { db, accept, watch } = scripted(context);
+  const ofJob = `${at(3)}-${"5e".repeat(16)}`;
+  assert.equal(db.withSession(ofJob).getBookmark(), at(3));
+  const one = watch(db.prepare("1"));
+  const socket = await accept();
+  socket.say(state(1, whole(1, "a")));
+  const reached = one.reach(ofJob).then(() => one.bookmark);
+  assert.deepEqual(socket.sent.at(-1), { type: "reach", bookmark: at(3) });
+  socket.say(state(3));
+  assert.equal(await reached, at(3));
+});
+
 test("only temporary errors are tried again", async (context) => {
   const { db, accept, watch, events } = scripted(context, NODES.slice(1));
   const [one, two] = [watch(db.prepare("1")), watch(db.prepare("2"))];

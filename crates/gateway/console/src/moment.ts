@@ -1,7 +1,8 @@
 // Moments as people write them. The node reads every form, but it takes a time without an offset for UTC.
 
 const LOCAL = /^(?:at )?(\d{4}-?\d\d-?\d\d)(?:(?:T| +)(\d?\d)(?::?(\d\d)(?::?(\d\d(?:[.,]\d+)?))?)?)?$/i;
-const BOOKMARK = /^([0-9a-f]{8})-([0-9a-f]{8})-([0-9a-f]{8})-[0-9a-f]{32}$/;
+// In the `at_bookmark` of an import or export, a random number follows the bookmark.
+const BOOKMARK = /^([0-9a-f]{8})-([0-9a-f]{8})-([0-9a-f]{8})(?:-[0-9a-f]{32}){1,2}$/;
 
 /** Writes a time in the browser's zone: `2026-12-26 09:46:05`. */
 export function localTime(time: Date): string {

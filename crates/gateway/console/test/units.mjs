@@ -78,6 +78,12 @@ test("only a local time gets an offset, that of its season", () => {
   }
 });
 
+test("the at_bookmark of an import or export names a moment", () => {
+  const bookmark = `00000001-00000000-0000002a-${"ab".repeat(16)}-${"5e".repeat(16)}`;
+  assert.deepEqual(source.momentParam(bookmark), { bookmark });
+  assert.equal(source.shortBookmark(bookmark), "1.42");
+});
+
 test("CSV escapes formulas in names and texts, and leaves numbers alone", () => {
   const result = { columns: ["=a"], rows: [["@b"], [" +c"], ["\td"], ["e;=f"], ["-1.5"], [-2], ["-"]] };
   const lines = ["'=a", "'@b", "' +c", `"'\td"`, '"e;=f"', "-1.5", "-2", "-", ""];
