@@ -2,10 +2,6 @@
 
 use std::process::ExitCode;
 
-// Cargo would report this dependency as unused. It only turns on features of others.
-#[cfg(feature = "dev")]
-use tidemark_features as _;
-
 /// The allocator for Rust and SQLite. Unlike glibc's, jemalloc returns the memory of closed databases to the OS within seconds.
 ///
 /// It is set here rather than in the library, because tests preload libfiu (for fault injection), which deadlocks with jemalloc.
