@@ -9,7 +9,7 @@ use crate::node_program;
 #[test]
 fn commands_flags_and_variables_of_earlier_releases_are_there() {
     let mut now = surface(&mut Vec::new());
-    if let Some(file) = std::env::var_os("TIDEMARK_BLESS") {
+    if let Some(file) = std::env::var_os("TIDEMARK_COMMANDS_FILE") {
         let lines: Vec<_> = now.iter().map(String::as_str).collect();
         std::fs::write(file, lines.join("\n") + "\n").expect("write the list");
     }
