@@ -5,7 +5,6 @@
 mod saved;
 mod voters;
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -105,7 +104,7 @@ pub(crate) struct Access {
 }
 
 /// Parses a node's URL. One without a scheme gets `http` on this machine, and otherwise `https`, which protects the token.
-pub(crate) fn node_url(text: &str) -> Result<String, Infallible> {
+pub(crate) fn node_url(text: &str) -> Result<String, !> {
     let text = text.trim();
     if text.is_empty() || text.contains(":/") {
         return Ok(text.to_owned());

@@ -19,7 +19,6 @@ pub(crate) mod set_aside;
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -77,7 +76,7 @@ pub(crate) struct DatabaseCopy {
 pub(crate) struct OpenCopy {
     /// This field comes before `_held`, so the database is dropped before the release is signalled.
     pub(crate) database: Arc<Database>,
-    _held: mpsc::Sender<Infallible>,
+    _held: mpsc::Sender<!>,
 }
 
 impl Borrow<Database> for OpenCopy {
@@ -87,7 +86,7 @@ impl Borrow<Database> for OpenCopy {
 }
 
 /// Resolves when the last holder of an [`OpenCopy`] has dropped it.
-pub(crate) type Released = mpsc::Receiver<Infallible>;
+pub(crate) type Released = mpsc::Receiver<!>;
 
 #[derive(Debug)]
 pub(crate) enum Command {

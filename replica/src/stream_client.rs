@@ -25,7 +25,6 @@ mod parents;
 mod search;
 mod source_catalogue;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,7 +151,7 @@ impl StreamClient {
         }
     }
 
-    async fn follow_forever(&mut self) -> Infallible {
+    async fn follow_forever(&mut self) -> ! {
         let mut backoff = Backoff::new(BACKOFF_MIN, self.state.config.backoff_max);
         let mut source = self.find_source(Duration::ZERO, &mut backoff).await;
         loop {
@@ -351,7 +350,7 @@ impl StreamClient {
     }
 
     /// Sends freshness probes at a fixed interval.
-    async fn ask(&self, source: &Source) -> Infallible {
+    async fn ask(&self, source: &Source) -> ! {
         // A parent holds a child's probe until its own next one. Use another interval, so that some probes measure the bare round trip.
         let every = if source.is_parent {
             PROBE_EVERY * 11 / 10

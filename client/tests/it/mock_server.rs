@@ -1,7 +1,6 @@
 //! A mock server that sends scripted responses and records the requests.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -342,7 +341,7 @@ async fn perform(reply: Reply) -> Response {
             Response::new(Body::from_stream(half))
         }
         Reply::Stall(bookmark) => {
-            let half = stream::iter([Ok::<_, Infallible>(Bytes::from_static(b"{\"result\":["))]);
+            let half = stream::iter([Ok::<_, !>(Bytes::from_static(b"{\"result\":["))]);
             Response::builder()
                 .header("x-d1-bookmark", bookmark)
                 .body(Body::from_stream(half.chain(stream::pending())))
@@ -358,8 +357,6 @@ async fn perform(reply: Reply) -> Response {
             Response::new(Body::from_stream(parts))
         }
         Reply::Socket(_) => panic!("a socket cannot wait for a gate"),
-        Reply::Silence => std::future::pending::<Result<Response, Infallible>>()
-            .await
-            .unwrap(),
+        Reply::Silence => std::future::pending::<Result<Response, !>>().await.unwrap(),
     }
 }

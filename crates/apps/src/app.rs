@@ -1,7 +1,6 @@
 //! The apps of a node, reloadable at run time. An app lets the end users of one JWT issuer access databases.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -145,7 +144,7 @@ impl Apps {
     }
 
     /// Keeps the keys of all apps up to date, and stores them in `folder`.
-    pub async fn refresh_keys(self, folder: DiskPath, environment: Environment) -> Infallible {
+    pub async fn refresh_keys(self, folder: DiskPath, environment: Environment) -> ! {
         let mut changes = self.all.subscribe();
         loop {
             let apps = Vec::from_iter(changes.borrow_and_update().values().cloned());

@@ -6,7 +6,6 @@
 //!
 //! An outdated cache file could contain a revoked key. So it is deleted when no app uses it, or when overwriting it fails.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +148,7 @@ impl Keys {
         name: &str,
         folder: &DiskPath,
         environment: &Environment,
-    ) -> Infallible {
+    ) -> ! {
         let (file, interval) = match &self.source {
             KeySource::Url { .. } => (Some(folder.join(&self.name)), REFRESH_INTERVAL),
             KeySource::File(_) => (None, Duration::ZERO),

@@ -3,7 +3,6 @@
 //! Nearly every request is a query, and the router costs about a tenth of a point read. So query paths are matched by hand first. All
 //! other requests go through the router, including queries with unusual paths, such as a percent-encoded name.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -129,7 +128,7 @@ impl Dispatch {
         Box::pin(answer.map(|Ok(response)| response))
     }
 
-    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, Infallible>
+    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Result<Response, !>
     where
         B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {

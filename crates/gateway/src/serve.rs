@@ -17,7 +17,6 @@ mod unread_body;
 mod voter_connection;
 mod write_timeout;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -250,7 +249,7 @@ impl Service {
         BoundedStream::new(stream, budget, Arc::clone(&self.slot), write_wait)
     }
 
-    async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, Infallible>
+    async fn answer<B>(self: Arc<Self>, mut request: Request<B>) -> Result<Response, !>
     where
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
@@ -435,7 +434,7 @@ async fn serve_http(
             {
                 response.headers_mut().entry(CONNECTION).or_insert(CLOSE);
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     let connection = http1::Builder::new()

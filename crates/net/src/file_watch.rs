@@ -1,6 +1,5 @@
 //! Files that are read again when they change.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,11 +14,7 @@ pub type Content = Vec<Vec<u8>>;
 
 /// Polls the files, and calls `on_change` when their content differs from the last known, initially `known`. A change must be stable
 /// for two polls, so that a writer has time to update all the files.
-pub async fn follow(
-    paths: &[&Path],
-    mut known: Content,
-    mut on_change: impl FnMut(&Content),
-) -> Infallible {
+pub async fn follow(paths: &[&Path], mut known: Content, mut on_change: impl FnMut(&Content)) -> ! {
     let mut seen = None;
     let mut missing = false;
     loop {

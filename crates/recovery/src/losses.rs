@@ -15,8 +15,6 @@
 //!
 //! If all sources are intact but stale, the missing writes cannot be detected, and no loss is reported.
 
-use std::convert::Infallible;
-
 use tidemark_archive::RecordedTimes;
 use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::epoch_ends::RestoreOutcome;
@@ -155,7 +153,7 @@ impl SourceSet<'_> {
                         .open()
                         .map(|it| Vec::from_iter(it.points().iter().map(|it| it.clock_ms)));
                     // Use the header's time for a damaged block. The damage is reported elsewhere.
-                    Ok::<_, Infallible>(times.unwrap_or_else(|_| vec![block.header.clock_ms]))
+                    Ok::<_, !>(times.unwrap_or_else(|_| vec![block.header.clock_ms]))
                 },
             };
             times.are_doubtful_at(time_ms, &steps, now_ms) == Ok(true)

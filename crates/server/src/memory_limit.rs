@@ -1,6 +1,5 @@
 //! Keeps a node within the memory that its settings and its machine, container or unit allow, also when that changes.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tidemark_host::budget::Budget;
@@ -21,11 +20,7 @@ pub(crate) fn apply(budget: &Budget, limit: MemoryLimit, setting: Option<u64>) {
 }
 
 /// Changes that bound whenever the limit or the kernel's socket buffers do. `at_start` is the limit that the caches were sized for.
-pub(crate) async fn follow(
-    budget: &Budget,
-    at_start: MemoryLimit,
-    setting: Option<u64>,
-) -> Infallible {
+pub(crate) async fn follow(budget: &Budget, at_start: MemoryLimit, setting: Option<u64>) -> ! {
     let at_start = for_node(at_start, setting);
     let mut last = at_start;
     loop {

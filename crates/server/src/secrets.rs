@@ -1,7 +1,6 @@
 //! The secrets that a node requires of clients and other nodes. A file is read again when it changes, and its new content applies
 //! from the next request on.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -103,7 +102,7 @@ impl Secrets {
     }
 
     /// Reloads each file whenever it changes.
-    pub(crate) async fn reload_on_change(&self) -> Infallible {
+    pub(crate) async fn reload_on_change(&self) -> ! {
         let [cluster, replica, tokens, keys, apps] = self.files.each_ref();
         tokio::select! {
             never = self.reload_one(cluster) => never,
@@ -114,9 +113,9 @@ impl Secrets {
         }
     }
 
-    async fn reload_one(&self, file: &Option<File>) -> Infallible {
+    async fn reload_one(&self, file: &Option<File>) -> ! {
         let Some(File { kind, path, first }) = file else {
-            pending::<Infallible>().await
+            pending::<!>().await
         };
         let setting = kind.setting();
         tidemark_net::follow_files(&[path], vec![first.clone()], |content| {

@@ -1,7 +1,5 @@
 //! A node's certificate, and the certificate authorities that it trusts.
 
-use std::convert::Infallible;
-
 use anyhow::Context as _;
 use tidemark_net::{Certificate, Trust};
 
@@ -55,7 +53,7 @@ impl Tls {
     }
 
     /// Reloads each file whenever it changes.
-    pub(crate) async fn reload_on_change(&self) -> Infallible {
+    pub(crate) async fn reload_on_change(&self) -> ! {
         let certificate = async {
             match &self.certificate {
                 Some(certificate) => certificate.follow().await,

@@ -1,6 +1,5 @@
 //! Fetches the listings of databases: for reads, for pins, for child replicas, and to revalidate the local copies.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ pub(crate) struct CopyGuard {
 }
 
 /// Runs the look-ups that reads and checks have queued.
-pub(super) async fn serve(state: &Arc<ReplicaState>) -> Infallible {
+pub(super) async fn serve(state: &Arc<ReplicaState>) -> ! {
     let demand = &state.demand;
     let (mut reads, mut checks) = (FuturesUnordered::new(), FuturesUnordered::new());
     loop {

@@ -1,6 +1,5 @@
 //! Fetches the databases that `--pin` selects: by name, by UUID, or by a name prefix followed by `*`.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
@@ -23,7 +22,7 @@ pub(super) fn is_pinned(pins: &[String], entry: &CatalogueEntry) -> bool {
 }
 
 /// Looks the pins up periodically, because matching databases may be created later.
-pub(super) async fn poll_pins(state: &Arc<ReplicaState>) -> Infallible {
+pub(super) async fn poll_pins(state: &Arc<ReplicaState>) -> ! {
     let every = lookup_interval(state);
     let mut backoff = Backoff::new(RETRY_PAUSE.min(every), every);
     while !state.config.pins.is_empty() {

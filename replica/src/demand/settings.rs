@@ -3,7 +3,6 @@
 //! The replica long-polls its own cell's leader for them, and takes updates only while its replication stream is connected. They are
 //! saved to disk, so a restart works without reaching the cell.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ pub(super) fn adopt(state: &ReplicaState, mut settings: ClusterSettings) {
     state.demand.work.notify_one();
 }
 
-pub(super) async fn poll_settings(state: &Arc<ReplicaState>) -> Infallible {
+pub(super) async fn poll_settings(state: &Arc<ReplicaState>) -> ! {
     let (config, settings) = (&state.config, &state.demand.settings);
     // Use a separate `Directory`: the node's own needs the cell's number, which is not known at first.
     let client = Directory::new(

@@ -1,7 +1,6 @@
 //! Loads the on-demand copies, and periodically measures, pauses, revalidates and evicts them, all on one timer.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -148,7 +147,7 @@ async fn load(state: &Arc<ReplicaState>) -> io::Result<()> {
     Ok(())
 }
 
-async fn maintain(state: &Arc<ReplicaState>) -> Infallible {
+async fn maintain(state: &Arc<ReplicaState>) -> ! {
     let (mut was_accepted, mut was_over) = (false, false);
     loop {
         if !was_accepted && state.own.is_connected() {

@@ -1,6 +1,5 @@
 //! The connection of a read lease. It is open beside the stream from the leader, while this replica reads `global` databases.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -26,11 +25,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 impl StreamClient {
     /// Holds a lease whenever reads want one. `leader` is the stream's handshake. The caller ends the lease when it drops this future.
-    pub(super) async fn hold_lease(
-        &self,
-        source: &Source,
-        leader: Option<Introduction>,
-    ) -> Infallible {
+    pub(super) async fn hold_lease(&self, source: &Source, leader: Option<Introduction>) -> ! {
         let lease = &self.stream.lease;
         loop {
             while lease.is_idle() {

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -33,7 +32,7 @@ struct Counter {
 }
 
 impl Counter {
-    async fn write(&self) -> Infallible {
+    async fn write(&self) -> ! {
         loop {
             let next = self.written.borrow().len() + 1;
             let sql = format!("UPDATE t SET v = {next}");
@@ -45,7 +44,7 @@ impl Counter {
         }
     }
 
-    async fn read(&self) -> Infallible {
+    async fn read(&self) -> ! {
         let (mut bookmark, mut seen) = ("first-unconstrained".to_owned(), 0);
         let bound = format!("max-staleness={}ms", BOUND.as_millis());
         loop {

@@ -2,7 +2,6 @@
 //!
 //! A request is one line of JSON, and the reply is a `Result` in JSON.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ pub(super) async fn serve(
     sites: &[Site],
     relays: &[RegionLink],
     nodes: &mut Nodes,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<!> {
     let Some(listener) = listener else {
         return Err(nodes.wait_for_failure().await);
     };

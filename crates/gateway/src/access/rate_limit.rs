@@ -100,9 +100,8 @@ impl RateLimit {
         let took = u128::from(rows) * BURST.as_nanos() / u128::from(max.max(1));
         let took = u64::try_from(took).unwrap_or(u64::MAX);
         let last = now.saturating_add(nanoseconds(BURST + RETRY_DELAY_MAX));
-        let moved = |until: u64| Some(until.max(now).saturating_add(took).min(last));
-        // The closure never returns `None`, so the update cannot fail.
-        let _ = used.try_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+        let moved = |until: u64| until.max(now).saturating_add(took).min(last);
+        used.update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 }
 

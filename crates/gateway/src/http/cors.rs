@@ -3,7 +3,6 @@
 //! A page of an allowed origin is a client like any other: it needs a token where others do. Browsers send no cookies
 //! along, and nodes read none.
 
-use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -87,7 +86,7 @@ pub(crate) fn allow_for_app(path: &str, headers: &HeaderMap) -> bool {
 }
 
 /// Answers the request of an allowed page, or its preflight.
-pub(crate) async fn answer(router: Router, request: Request) -> Result<Response, Infallible> {
+pub(crate) async fn answer(router: Router, request: Request) -> Result<Response, !> {
     // Strip the cross-site headers, so that neither this node nor one that it forwards to refuses the request.
     let router = router.map_request(|mut request: Request| {
         request.headers_mut().remove(ORIGIN);

@@ -5,7 +5,6 @@
 
 mod stream;
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -116,7 +115,7 @@ pub(super) async fn serve(
 async fn answer(
     service: Arc<Service>,
     mut request: Request<Incoming>,
-) -> Result<Response<StreamBody>, Infallible> {
+) -> Result<Response<StreamBody>, !> {
     // Copy `:authority` to `Host`, where handlers look for it.
     if let Some(Ok(host)) = request.uri().authority().map(|host| host.as_str().parse()) {
         request.headers_mut().insert(HOST, host);
@@ -149,7 +148,7 @@ async fn answer(
 async fn answer_and_discard(
     service: Arc<Service>,
     request: Request<Incoming>,
-) -> Result<Response, Infallible> {
+) -> Result<Response, !> {
     let (head, body) = request.into_parts();
     let body = Arc::new(Mutex::new(Body::new(body).into_data_stream()));
     let lent = Arc::clone(&body);

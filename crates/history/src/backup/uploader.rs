@@ -223,7 +223,7 @@ impl Uploader {
         })
     }
 
-    async fn run(&mut self) -> Result<std::convert::Infallible, TaskError> {
+    async fn run(&mut self) -> Result<!, TaskError> {
         // Check the store again, because it may have been unreachable when the node started.
         let mut retry = Retry::new(&self.archive);
         while let Err(error) = self.store.check(self.archive.random_bytes()).await {

@@ -1,6 +1,5 @@
 //! The node's own TLS certificate.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +134,7 @@ impl Certificate {
     }
 
     /// Reloads the certificate whenever its files change. The old certificate stays in use while the new one is unusable or not valid yet.
-    pub async fn follow(&self) -> Infallible {
+    pub async fn follow(&self) -> ! {
         let files = &self.files;
         let paths = [files.certificate.as_path(), files.key.as_path()];
         let (newest, changed) = watch::channel(Content::new());
@@ -149,7 +148,7 @@ impl Certificate {
         }
     }
 
-    async fn reload_on_change(&self, mut newest: watch::Receiver<Content>) -> Infallible {
+    async fn reload_on_change(&self, mut newest: watch::Receiver<Content>) -> ! {
         let path = self.files.certificate.display();
         let mut is_early = false;
         loop {
@@ -178,7 +177,7 @@ impl Certificate {
     }
 
     /// Warns the operator before the certificate expires and other nodes refuse this one.
-    async fn warn_of_expiry(&self) -> Infallible {
+    async fn warn_of_expiry(&self) -> ! {
         loop {
             if let Some(end) = self.expires_within(WARN_BEFORE) {
                 let path = self.files.certificate.display();

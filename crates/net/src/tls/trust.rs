@@ -1,6 +1,5 @@
 //! The certificate authorities that a node trusts.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,9 +71,9 @@ impl Trust {
     }
 
     /// Reloads the file whenever it changes. If the new content is unusable, it logs a warning and keeps the old authorities.
-    pub async fn follow(&self) -> Infallible {
+    pub async fn follow(&self) -> ! {
         let Some((path, first)) = &self.0.file else {
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         file_watch::follow(&[path], vec![first.clone()], |content: &Content| {
             match parse(path, &content[0], &self.0.provider) {

@@ -1,6 +1,5 @@
 //! The leader's end of the connection to the holder of a read lease.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ async fn exchange(
     term: Term,
     (holder, heeds_refusals): (&LeaseHolder, bool),
     mut socket: WebSocket,
-) -> Result<Infallible, ShipError> {
+) -> Result<!, ShipError> {
     let mut renewal: BoxFuture<'_, ()> = Box::pin(pending());
     let mut until = Instant::now() + SILENCE_MAX;
     // The time by which the next request is due, unless one is under way or the holder is late.

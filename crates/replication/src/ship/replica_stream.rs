@@ -18,7 +18,6 @@
 //! those, the replica ignores probes that it sent before the image ended.
 
 use std::collections::{HashMap, HashSet};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -280,7 +279,7 @@ impl<'a> ReplicaStream<'a> {
         error
     }
 
-    async fn work(&mut self) -> Result<Infallible, ShipError> {
+    async fn work(&mut self) -> Result<!, ShipError> {
         let subscriber = Arc::clone(&self.subscriber);
         loop {
             tokio::select! {

@@ -3,7 +3,6 @@
 //! The plaintext file `node.toml` has two lines for this: `encrypted` and `wrapped-key`. They are synced before any file is
 //! encrypted. Older releases fail to parse them, and their error quotes the first line, whose comment explains the problem.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::path::Path;
 use std::time::Duration;
@@ -242,7 +241,7 @@ impl Encryption {
 
     /// Keeps the data key wrapped with the node's first key, and watches the key file at `path` for changes. A rotation that fails,
     /// as on a full disk, is retried.
-    pub(crate) async fn watch_key_file(&self, path: Option<&Path>) -> Infallible {
+    pub(crate) async fn watch_key_file(&self, path: Option<&Path>) -> ! {
         let (sender, mut wanted) = watch::channel(Ok(self.keys.clone()));
         let read = async {
             // Watch only a regular file, because a pipe can be read only once.

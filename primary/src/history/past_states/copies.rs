@@ -3,7 +3,6 @@
 //! The body is a [`Link`] and the leader's time. The response streams one `.` per second as a heartbeat, and then `done` or an error
 //! message. The work is cancelled if the leader disconnects.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -215,7 +214,7 @@ async fn copy(State(history): State<Arc<PastStates>>, body: Body) -> Response {
             Ok(Err(failure)) => (failure.message, None),
             Err(_elapsed) => (".".to_owned(), Some(work)),
         };
-        Some((Ok::<_, Infallible>(text), rest))
+        Some((Ok::<_, !>(text), rest))
     });
     Body::from_stream(answer).into_response()
 }

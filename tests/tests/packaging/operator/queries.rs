@@ -1,7 +1,6 @@
 //! Every PromQL query of the alerts and the dashboard.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use promql_parser::parser::{self, Expr};
 use promql_parser::util::{ExprVisitor, walk_expr};
@@ -86,9 +85,9 @@ impl Query {
 struct Names(BTreeSet<String>);
 
 impl ExprVisitor for Names {
-    type Error = Infallible;
+    type Error = !;
 
-    fn pre_visit(&mut self, part: &Expr) -> Result<bool, Infallible> {
+    fn pre_visit(&mut self, part: &Expr) -> Result<bool, !> {
         let selector = if let Expr::VectorSelector(selector) = part {
             Some(selector)
         } else if let Expr::MatrixSelector(selector) = part {
