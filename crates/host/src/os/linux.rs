@@ -12,9 +12,14 @@ const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// A process may open this many files if its hard limit says "unlimited".
 pub const FILE_HANDLES_MAX: u64 = 1 << 20;
 
-/// Makes everything on the file system of `file` durable. Returns `false` if the system has no such call: the caller must
+/// Makes everything on the file system of `file` durable. Returns `false` if the file system has no such call: the caller must
 /// then sync each file.
 pub fn try_sync_file_system(file: &fs::File) -> io::Result<bool> {
+    // The kernel does not pass this call on to a file system in user space.
+    const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
+    if rustix::fs::fstatfs(file)?.f_type.try_into() == Ok(FUSE_SUPER_MAGIC) {
+        return Ok(false);
+    }
     rustix::fs::syncfs(file)?;
     Ok(true)
 }
