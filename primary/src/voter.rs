@@ -122,11 +122,13 @@ impl Primary {
         let databases =
             Databases::new(root, config.databases.engine.clone(), Arc::clone(&context))?;
         let stretch = timeouts_factor();
+        // A start has two segments of the Raft log in memory at once.
+        let affordable_segment = (environment.budget.committed_bytes.size() as u64).max(16 << 20);
         let defaults =
             ConsensusConfig::new(config.directory.clone(), config.node, config.incarnation);
         let group = ConsensusConfig {
             budget: Arc::clone(&environment.budget),
-            log_segment_bytes: config.log_segment_bytes,
+            log_segment_bytes: config.log_segment_bytes.min(affordable_segment),
             log_entries_kept: config.log_entries_kept,
             log_bytes_kept: config.log_bytes_kept,
             election_min: defaults.election_min * stretch,

@@ -1,13 +1,16 @@
 //! Starts and stops consensus on this node.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
-use openraft::{Raft, RaftState};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
+use openraft::{ErrorSubject, ErrorVerb, LogIdOptionExt, Raft, RaftState, StorageError};
 use prometheus_client::metrics::counter::Counter;
 use tidemark_host::Tasks;
 use tidemark_host::eager::eager;
@@ -105,12 +108,18 @@ impl Consensus {
             purge_mark: purge_mark.clone(),
             sent_bytes: sent_bytes.clone(),
         };
+        let mut state_machine = state_machine.with_log(log.clone());
+        if let Err(error) = replay(log.clone(), &mut state_machine).await {
+            let error =
+                StorageError::from_io_error(ErrorSubject::StateMachine, ErrorVerb::Write, error);
+            return Err(fatal(&failure, &Fatal::from(error)));
+        }
         let raft = Raft::build(
             config.node.0,
             raft_config,
             network,
             log.clone(),
-            state_machine.with_log(log.clone()),
+            state_machine,
         )
         .await;
         let raft = raft.map_err(|error| match error {
@@ -295,6 +304,28 @@ impl Inner {
         self.raft.runtime_config().elect(true);
         Ok(())
     }
+}
+
+/// Applies the committed entries that were not persisted. openraft would do that too, but read 64 entries at once, however large.
+async fn replay(mut log: LogStore, machine: &mut MachineAdapter) -> std::io::Result<()> {
+    const ENTRIES_AT_ONCE: usize = 1024;
+    let (applied, committed) = (
+        machine.applied_state().await?.0,
+        log.read_committed().await?,
+    );
+    if applied >= committed {
+        return Ok(());
+    }
+    let end = committed.next_index();
+    for start in (applied.next_index()..end).step_by(ENTRIES_AT_ONCE) {
+        let entries = log
+            .entries_stream(start..end.min(start + ENTRIES_AT_ONCE as u64))
+            .await;
+        machine
+            .apply(pin!(entries.map_ok(|entry| (entry, None))))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Opens the log and reads the file `applied`, on a thread that may block.

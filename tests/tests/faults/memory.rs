@@ -33,8 +33,12 @@ struct SmallNode {
 impl SmallNode {
     /// Starts the node. Reports a skip and returns `None` if the kernel cannot limit its memory.
     async fn start() -> Option<Self> {
+        Self::within(MEMORY).await
+    }
+
+    async fn within(memory: u64) -> Option<Self> {
         let long = LongTimeouts::of_live_queries(node_program(), 30);
-        let confined = match Confined::new(&long.program(), Bound::Memory(MEMORY)) {
+        let confined = match Confined::new(&long.program(), Bound::Memory(memory)) {
             Ok(confined) => confined,
             Err(error) => {
                 tidemark_skip::skipped(&format!(
@@ -366,4 +370,19 @@ async fn more_databases_than_the_memory_has_connections_for() {
     })
     .await;
     small.lives().await;
+}
+
+/// A node that a replay took beyond its memory would never start again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_of_large_transactions_after_a_crash() {
+    let Some(mut node) = SmallNode::within(160 << 20).await else {
+        return;
+    };
+    let fill = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000) INSERT INTO t SELECT randomblob(950) FROM n";
+    for _ in 0..24 {
+        node.query(fill).await;
+    }
+    node.cell.voters[0].kill_and_restart().await;
+    assert_eq!(node.count().await, 24 * 5000);
+    node.lives().await;
 }
