@@ -515,6 +515,15 @@ impl Client {
             .result()
     }
 
+    /// Like [`Client::node_status`], but does not ask for the databases, of which a node may have a million. A release before 0.5.0
+    /// lists them anyway.
+    pub async fn node_summary(&self) -> Result<NodeStatus, Error> {
+        let path = "/tidemark/v1/status?limit=0".to_owned();
+        self.call(&self.new_call(Method::GET, path, Effect::None))
+            .await?
+            .result()
+    }
+
     /// Makes the node that answers recompute a database's checksum from its pages. The database is given by name or UUID, or as
     /// `catalogue`.
     pub async fn verify_database(&self, name_or_uuid: &str) -> Result<Verification, Error> {

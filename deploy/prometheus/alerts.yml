@@ -179,7 +179,7 @@ groups:
           summary: "{{ $labels.region }} read a copy again and found other bytes than it had written"
 
       - alert: TidemarkScrubLate
-        expr: max by (instance, region) (tidemark_replica_audit_age_seconds) > 3 * 3600
+        expr: max by (instance, region) (tidemark_replica_audit_age_seconds or tidemark_primary_audit_age_seconds) > 3 * 3600
         for: 15m
         labels: {severity: ticket}
         annotations:

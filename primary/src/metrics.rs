@@ -62,6 +62,7 @@ pub(crate) struct Metrics {
     pub(crate) audits: Counter,
     pub(crate) audit_violations: Counter,
     pub(crate) audited_bytes: Counter,
+    pub(crate) audit_age_seconds: Gauge,
     pub(crate) open_databases: Gauge,
     pub(crate) broken_links: Gauge,
     pub(crate) disk_room: Gauge,
@@ -94,6 +95,7 @@ impl Metrics {
             audits: Counter::default(),
             audit_violations: Counter::default(),
             audited_bytes: Counter::default(),
+            audit_age_seconds: Gauge::default(),
             open_databases: Gauge::default(),
             broken_links: Gauge::default(),
             disk_room: Gauge::default(),
@@ -145,6 +147,8 @@ impl Metrics {
         add(registry, "audit_violations", help, &this.audit_violations);
         let help = "Bytes that the scrub has read";
         add(registry, "audited_bytes", help, &this.audited_bytes);
+        let help = "The longest time in seconds since the scrub has checked a copy";
+        add(registry, "audit_age_seconds", help, &this.audit_age_seconds);
         let help = "Databases whose files are open, as of the last look, once a second";
         add(registry, "open_databases", help, &this.open_databases);
         let help = "Members of the cell that this node does not reach";

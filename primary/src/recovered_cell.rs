@@ -30,8 +30,8 @@ use tidemark_host::data_directory::copy_in;
 use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::catalogue::EpochEnd;
 use tidemark_protocol::{Epoch, LocalId, PageNo, Position, Seq, Statement, Term};
+use tidemark_replication::read_whole_catalogue;
 
-use crate::catalogue::read_whole;
 use crate::config::PrimaryConfig;
 use crate::error::{MembershipError, PrimaryError};
 
@@ -104,8 +104,9 @@ pub fn end_restore(
     let index = Some(SEED_INDEX);
     let ends = Manifest {
         index,
-        positions: old,
+        positions: old.into_iter().collect(),
     };
+    let positions = positions.into_iter().collect();
     directory.join(ENDS_FILE).replace(&ends.encode())?;
     directory
         .join(RESTORED_FILE)
@@ -137,7 +138,7 @@ pub fn inherit_history(
 fn read_catalogue(directory: &DiskPath) -> io::Result<(Position, Catalogue)> {
     let opened = Database::open(directory, LocalId::CATALOGUE, &Options::default());
     let Opened { database, owner } = opened.map_err(io::Error::other)?;
-    let read = read_whole(&database);
+    let read = read_whole_catalogue(&database).map_err(PrimaryError::catalogue);
     drop(database);
     owner.close();
     read.map_err(io::Error::other)
@@ -207,13 +208,13 @@ pub(crate) fn read_epoch_ends(path: &DiskPath) -> Result<Option<Manifest>, Prima
 }
 
 /// The statements that record in the catalogue where each database stood before the epoch `next`.
-pub(crate) fn record_ends(old: Manifest, next: Epoch) -> Vec<Statement> {
-    let end = |(database, position)| EpochEnd {
+pub(crate) fn record_ends(old: &Manifest, next: Epoch) -> Vec<Statement> {
+    let end = |(&database, &position)| EpochEnd {
         database,
         position,
         next,
     };
-    let ends = old.positions.into_iter().map(end);
+    let ends = old.positions.iter().map(end);
     settings::record_epoch_ends(ends)
 }
 

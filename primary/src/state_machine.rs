@@ -7,7 +7,6 @@
 //! replay skips the same transactions as the first run. The files may be further ahead, and the writer ignores what they already
 //! have.
 
-use std::collections::HashSet;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -281,24 +280,11 @@ impl Machine for StateMachine {
 
     fn persist(&mut self) -> Persisting {
         let databases = &self.databases;
-        self.committed
-            .positions
-            .retain(|database, _| !databases.is_gone(*database));
+        databases.unlist_gone(&mut self.committed);
         let committed = self.committed.clone();
         let file = Arc::clone(&self.file);
-        let (handles, asleep) = self.databases.open_and_closed();
-        let open = Vec::from_iter(handles.iter().map(|handle| handle.id()));
-        let is_open: HashSet<_> = open.iter().collect();
-        let durable = |id: &LocalId, at: &Position| asleep.get(id).is_some_and(|d| d.reached(at));
         // A database that is being replaced, or whose replacement failed, may still need its part of the Raft log.
-        let missing = committed
-            .positions
-            .iter()
-            .find(|(id, at)| !is_open.contains(id) && !durable(id, at));
-        let missing = missing.map(|(database, committed)| NotOpen {
-            database: *database,
-            committed: *committed,
-        });
+        let (open, find_missing) = databases.open_and_check(committed.clone());
         let at_once = open
             .len()
             .div_ceil(ROUNDS_MAX)
@@ -315,13 +301,20 @@ impl Machine for StateMachine {
             if let Some(archive) = archive {
                 archive.sync(committed.index.map(|index| index.0)).await;
             }
-            if let Some(missing) = missing {
-                return Err(MachineError::new(PERSIST, missing));
-            }
+            let (index, threads) = (committed.index, &*databases.context.environment.threads);
+            let encoded = on_thread(threads, move || match find_missing() {
+                Some((database, committed)) => Err(NotOpen {
+                    database,
+                    committed,
+                }),
+                None => Ok(Bytes::from(committed.encode())),
+            });
+            let stopped = || MachineError::new(PERSIST, DatabasesError::Stopped);
+            let manifest = encoded.await.ok_or_else(stopped)?;
+            let manifest = manifest.map_err(|missing| MachineError::new(PERSIST, missing))?;
             answers.into_iter().collect::<Result<(), _>>()?;
-            let manifest = Bytes::from(committed.encode());
             fail::fail_point!("primary::before_cut");
-            save(file, databases, committed.index, manifest.clone()).await?;
+            save(file, databases, index, manifest.clone()).await?;
             Ok(manifest)
         })
     }

@@ -3,6 +3,8 @@
 //! Attributes follow a database to another cell. After a deletion they are kept for as long as the deletion is on record.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +109,40 @@ pub struct Attributes {
     /// PRAGMA, in milliseconds since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub foreign_keys_off: BTreeMap<String, u64>,
+}
+
+/// [`Attributes`] that take only a pointer's memory while they are empty, as those of most databases are.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Attributes", into = "Attributes")]
+pub struct BoxedAttributes(Option<Box<Attributes>>);
+
+impl BoxedAttributes {
+    /// Whether there is nothing to record.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl Deref for BoxedAttributes {
+    type Target = Attributes;
+
+    #[inline]
+    fn deref(&self) -> &Attributes {
+        static EMPTY: LazyLock<Attributes> = LazyLock::new(Attributes::default);
+        self.0.as_deref().unwrap_or_else(|| &EMPTY)
+    }
+}
+
+impl From<Attributes> for BoxedAttributes {
+    fn from(attributes: Attributes) -> Self {
+        Self((!attributes.is_empty()).then(|| Box::new(attributes)))
+    }
+}
+
+impl From<BoxedAttributes> for Attributes {
+    fn from(boxed: BoxedAttributes) -> Self {
+        boxed.0.map(|attributes| *attributes).unwrap_or_default()
+    }
 }
 
 impl Attributes {

@@ -10,7 +10,7 @@ pub use self::epoch_end::EpochEnd;
 use self::hidden::HIDDEN;
 pub use self::hidden::HiddenReason;
 pub use self::origin::Origin;
-use crate::attributes::Attributes;
+use crate::attributes::BoxedAttributes;
 use crate::id::{DatabaseId, LocalId};
 
 /// The name prefix of a database that has no content yet. It is invalid in requests, and sorts before all valid names.
@@ -39,8 +39,8 @@ pub struct CatalogueEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<u64>,
     /// The database's access restrictions, setting `reads` and ancestry.
-    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
-    pub attributes: Attributes,
+    #[serde(default, skip_serializing_if = "BoxedAttributes::is_empty")]
+    pub attributes: BoxedAttributes,
 }
 
 impl CatalogueEntry {

@@ -14,6 +14,7 @@ pub mod changes;
 pub mod checked_json;
 pub mod clock;
 pub mod cluster;
+mod compact_map;
 pub mod connection_state;
 pub mod contract;
 pub mod convert;
@@ -61,6 +62,7 @@ pub mod value;
 
 pub use bookmark::{Bookmark, BookmarkError, BookmarkKey};
 pub use catalogue::CatalogueEntry;
+pub use compact_map::CompactMap;
 pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
 pub use error::{Cause, Failure, FailureKind, with_causes};

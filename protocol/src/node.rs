@@ -259,6 +259,10 @@ impl DatabaseInfo {
 pub struct ListDatabases {
     /// Lists only names that contain this text.
     pub name: Option<String>,
+    /// Lists and counts only the names after this one.
+    pub after: Option<String>,
+    /// The names and UUIDs of the only databases that the caller wants. A node may list others too.
+    pub only: Option<Vec<String>>,
     /// The number of databases to skip.
     pub offset: u64,
     /// The largest number of databases to return.

@@ -3,18 +3,17 @@
 //! Whenever the copy's position changes, one task reads what is new, and the node adds and removes copies to match.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tidemark_catalogue::{CatalogueError, CatalogueReader, CatalogueReading};
-use tidemark_engine::{Control, ReadError};
+use tidemark_catalogue::{CatalogueReader, CatalogueReading};
+use tidemark_engine::ReadError;
 use tidemark_protocol::Position;
+use tidemark_replication::{CatalogueReadError, read_catalogue};
 use tokio_util::sync::CancellationToken;
 
 use crate::copy::DatabaseCopy;
 use crate::state::ReplicaState;
 
-/// The timeout for reading the whole catalogue.
-const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a read is tried again after a temporary failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -23,9 +22,7 @@ enum RefreshError {
     #[error("the catalogue is not open")]
     Closed,
     #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Content(#[from] CatalogueError),
+    Read(#[from] CatalogueReadError),
     #[error("reading the catalogue panicked")]
     Panicked,
 }
@@ -36,8 +33,10 @@ impl RefreshError {
         matches!(
             self,
             Self::Closed
-                | Self::Content(_)
-                | Self::Read(ReadError::Sql(_) | ReadError::Damaged { .. })
+                | Self::Read(
+                    CatalogueReadError::Content(_)
+                        | CatalogueReadError::Read(ReadError::Sql(_) | ReadError::Damaged { .. })
+                )
         )
     }
 }
@@ -79,7 +78,9 @@ pub(crate) async fn read_catalogue_once(state: &Arc<ReplicaState>) {
     match refresh(state, None).await {
         Ok(_) => {}
         // A new copy has no tables.
-        Err(RefreshError::Read(ReadError::Sql(error))) if !error.is_file_error() => {
+        Err(RefreshError::Read(CatalogueReadError::Read(ReadError::Sql(error))))
+            if !error.is_file_error() =>
+        {
             tracing::info!("starting without a catalogue");
         }
         Err(error) => tracing::info!(%error, "starting without a catalogue"),
@@ -100,7 +101,7 @@ async fn refresh(
             return Ok(position);
         }
     }
-    let (position, reading) = read(state, CatalogueReader::default()).await?;
+    let (position, reading) = read(state, CatalogueReader::replacing(state.catalogue())).await?;
     state.adopt(reading);
     state.catalogue_read_at.send_replace(Some(position));
     save_cluster_file(state, position).await;
@@ -125,16 +126,14 @@ async fn save_cluster_file(state: &Arc<ReplicaState>, position: Position) {
 
 async fn read(
     state: &Arc<ReplicaState>,
-    mut reader: CatalogueReader,
+    reader: CatalogueReader,
 ) -> Result<(Position, CatalogueReading), RefreshError> {
     let copy = state.catalogue_copy.clone().ok_or(RefreshError::Closed)?;
     let open = copy.open().ok_or(RefreshError::Closed)?;
     let read = state.on_thread(move || {
-        let control = Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT);
-        let statements = reader.statements();
-        let position = open.database.read(&statements, &control, &mut reader);
+        let read = read_catalogue(&open.database, reader);
         copy.report_damage(&open.database);
-        Ok((position?, reader.finish()?))
+        Ok(read?)
     });
     read.await.unwrap_or(Err(RefreshError::Panicked))
 }

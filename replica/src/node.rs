@@ -103,21 +103,8 @@ impl Lists for Replica {
         let Some(catalogue) = self.state.catalogue() else {
             return Err(no_catalogue(&self.state));
         };
-        let matching = || {
-            let named = |entry: &&CatalogueEntry| {
-                list.name
-                    .as_ref()
-                    .is_none_or(|part| entry.name.contains(part.as_str()))
-            };
-            catalogue.finished().filter(named)
-        };
-        let total = matching().count() as u64;
-        let narrow = |n| usize::try_from(n).unwrap_or(usize::MAX);
-        let page = matching()
-            .skip(narrow(list.offset))
-            .take(narrow(list.limit))
-            .cloned()
-            .collect();
+        let (page, total) = catalogue.page(&list);
+        let page = page.into_iter().cloned().collect();
         Ok(DatabaseList {
             databases: infos(&self.state, page).await?,
             total,
@@ -133,6 +120,20 @@ impl Lists for Replica {
     }
 
     async fn status(&self) -> NodeStatus {
+        let all = self.statuses(None, usize::MAX).await.into_iter();
+        let mut databases = Vec::from_iter(all.map(|(_, status)| status));
+        databases.sort_by_key(|status| status.uuid);
+        NodeStatus {
+            databases,
+            ..self.summary().await
+        }
+    }
+
+    async fn statuses(
+        &self,
+        after: Option<LocalId>,
+        limit: usize,
+    ) -> Vec<(LocalId, DatabaseStatus)> {
         let state = &*self.state;
         let catalogue = state.catalogue();
         let followed = state.demand.followed();
@@ -151,8 +152,10 @@ impl Lists for Replica {
             first.is_some_and(|first| first.id() != id)
         };
         let is_child = !state.config.parents.is_empty();
-        let mut databases: Vec<_> = state
-            .copies()
+        let mut copies = state.copies();
+        copies.retain(|copy| Some(copy.id()) > after);
+        copies.sort_by_cached_key(|copy| copy.id());
+        copies
             .iter()
             .filter(|copy| !is_unfinished(copy.id()) && !is_second(copy.id()))
             .filter(|copy| !(is_child && copy.freshness().is_refused_by_parent))
@@ -162,19 +165,16 @@ impl Lists for Replica {
                     .peek()
                     .and_then(|open| open.database.damage().map(str::to_owned));
                 let status = copy.status();
-                DatabaseStatus {
+                let status = DatabaseStatus {
                     uuid: entry(copy.id()).map_or(copy.id().uuid_if_first(), |entry| entry.uuid),
                     name: name_of(copy.id()).unwrap_or_default(),
                     position: status.position.unwrap_or(NO_POSITION),
                     damaged: found.or_else(|| status.damage().map(str::to_owned)),
-                }
+                };
+                (copy.id(), status)
             })
-            .collect();
-        databases.sort_by_key(|status| status.uuid);
-        NodeStatus {
-            databases,
-            ..self.summary().await
-        }
+            .take(limit)
+            .collect()
     }
 
     async fn commits(&self, counted: CommitScope<'_>) -> u64 {

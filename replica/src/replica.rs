@@ -241,7 +241,7 @@ async fn close_idle(state: Arc<ReplicaState>, stop: CancellationToken) {
         let copies = state.copies().into_iter();
         let awake = copies
             .filter(|copy| copy.id() != LocalId::CATALOGUE && copy.with_status(Status::readable));
-        let awake: Vec<_> = awake.map(|copy| (copy.used_at(), copy)).collect();
+        let awake: Vec<_> = awake.map(|copy| (copy.used_at(), false, copy)).collect();
         for copy in rule.pick(now, awake, scan.databases) {
             copy.send(Command::Sleep);
         }

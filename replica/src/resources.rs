@@ -54,12 +54,8 @@ impl Resources {
 
     /// Lists the databases that have files, without the catalogue. Blocks.
     pub(crate) fn on_disk(&self) -> io::Result<Vec<LocalId>> {
-        let mut databases = Vec::new();
-        for path in self.directory.list()? {
-            let database = path.name().parse().ok();
-            databases.extend(database.filter(|id: &LocalId| *id != LocalId::CATALOGUE));
-        }
-        databases.sort_unstable();
+        let mut databases = self.directory.list_parsed()?;
+        databases.retain(|id| *id != LocalId::CATALOGUE);
         Ok(databases)
     }
 }

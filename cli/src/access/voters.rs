@@ -26,7 +26,7 @@ impl Access {
     /// Asks the member of a cell at `url` for its status, and for its view of the cell.
     pub(crate) async fn cell_status(&self, url: &str) -> anyhow::Result<(NodeStatus, CellStatus)> {
         let client = self.client(url).deadline(STATUS_TIMEOUT).build()?;
-        let status = timeout(STATUS_TIMEOUT, client.node_status()).await;
+        let status = timeout(STATUS_TIMEOUT, client.node_summary()).await;
         let status = status.with_context(|| format!("{url} does not answer"))??;
         let cell = status.cell.clone();
         let cell =

@@ -7,7 +7,8 @@ use anyhow::Context as _;
 use tidemark_server::config::list_item;
 
 use crate::access::{NodeArgs, SavedConnection};
-use crate::{progress, terminal};
+use crate::progress;
+use crate::terminal::{self, note};
 
 /// How long the node may take to accept the token.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,9 +35,14 @@ pub(crate) async fn login(Args { named, mut nodes }: Args) -> anyhow::Result<()>
     );
     // Use `saved` and not `nodes`: the token file may be a pipe, which can be read only once.
     let client = NodeArgs::from(saved.clone()).client(LOGIN_TIMEOUT)?;
-    let checked = progress::with_spinner(format!("asking {urls}"), client.node_status()).await;
+    let checked = progress::with_spinner(format!("asking {urls}"), client.node_summary()).await;
     let status = checked.with_context(|| format!("nothing was saved: ask {urls}"))?;
     if let Some(cell) = &status.cell {
+        if cell.members.is_empty() {
+            note!(
+                "warning: the cell has not formed yet. Log in again once it has, so that the saved connection follows its voters"
+            );
+        }
         saved.mark_voters(cell);
     }
     saved

@@ -79,7 +79,10 @@ impl Ends {
         (self.complete_ms, self.is_confirmed) = (later.complete_ms, later.is_confirmed);
         if later.is_whole {
             self.is_whole = true;
-            self.positions.clear();
+            // Taking the map over keeps it compact. Inserting in order would leave its nodes half empty.
+            self.positions = later.positions;
+            self.positions.retain(|_, (_, seq)| *seq != Seq::ZERO);
+            return;
         }
         for (database, end) in later.positions {
             match end {

@@ -1,11 +1,11 @@
 //! The part of the catalogue that every node keeps in memory.
 
+mod names;
 mod reader;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use foldhash::fast::FixedState;
 use tidemark_protocol::catalogue::{EpochEnd, Origin};
 use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::cluster::CommitScope;
@@ -13,22 +13,23 @@ use tidemark_protocol::embedded::Generations;
 use tidemark_protocol::node::{Revocations, RevokedToken};
 use tidemark_protocol::placement::Cells;
 use tidemark_protocol::{
-    BookmarkKey, CatalogueEntry, ClusterId, DatabaseId, Failure, Incarnation, LocalId, NodeId,
-    Position, Region,
+    BookmarkKey, CatalogueEntry, ClusterId, CompactMap, DatabaseId, Failure, Incarnation, LocalId,
+    NodeId, Position, Region,
 };
 
+use self::names::ByName;
 pub use self::reader::{CatalogueReader, CatalogueReading};
 use crate::epoch_ends::{AncestryQuery, EpochEnds, RestoreOutcome, lost_bookmark};
 use crate::members::MemberEntry;
 use crate::settings::FormerIdentity;
 
-/// The catalogue at one position, in memory.
+/// The catalogue at one position, in memory. A clone shares the entries, so it is cheap even with a million databases.
 #[derive(Clone, Debug)]
 pub struct Catalogue {
-    by_id: HashMap<LocalId, Arc<CatalogueEntry>, FixedState>,
-    by_name: BTreeMap<Arc<str>, Arc<CatalogueEntry>>,
+    by_id: CompactMap<LocalId, Arc<CatalogueEntry>>,
+    by_name: CompactMap<ByName, ()>,
     /// The local ids of the visible databases that have moved, by UUID.
-    moved: BTreeMap<DatabaseId, LocalId>,
+    moved: CompactMap<DatabaseId, LocalId>,
     ends: Arc<EpochEnds>,
     /// The number of databases of each jurisdiction that has any.
     jurisdictions: BTreeMap<String, usize>,
@@ -102,31 +103,36 @@ pub enum CatalogueError {
 }
 
 impl Catalogue {
-    fn new(entries: Vec<CatalogueEntry>, ends: EpochEnds, meta: CellMetadata) -> Self {
+    fn new(entries: Vec<Arc<CatalogueEntry>>, ends: EpochEnds, meta: CellMetadata) -> Self {
+        let by_id = entries.iter().map(|entry| (entry.id, Arc::clone(entry)));
+        let by_name = entries.iter().map(|entry| (ByName(Arc::clone(entry)), ()));
         let mut catalogue = Self {
-            by_id: HashMap::default(),
-            by_name: BTreeMap::new(),
-            moved: BTreeMap::new(),
+            by_id: by_id.collect(),
+            by_name: by_name.collect(),
+            moved: CompactMap::default(),
             ends: Arc::new(ends),
             jurisdictions: BTreeMap::new(),
             meta,
         };
         for entry in entries {
-            catalogue.insert(Arc::new(entry));
+            catalogue.note_placement(&entry);
         }
         catalogue
     }
 
-    fn insert(&mut self, entry: Arc<CatalogueEntry>) {
+    fn insert(&mut self, entry: &Arc<CatalogueEntry>) {
+        self.note_placement(entry);
+        self.by_name.insert(ByName(Arc::clone(entry)), ());
+        self.by_id.insert(entry.id, Arc::clone(entry));
+    }
+
+    fn note_placement(&mut self, entry: &CatalogueEntry) {
         if let Some(name) = &entry.jurisdiction {
             *self.jurisdictions.entry(name.clone()).or_default() += 1;
         }
-        self.by_name
-            .insert(entry.name.as_str().into(), Arc::clone(&entry));
         if entry.has_moved() && entry.is_visible() {
             self.moved.insert(entry.uuid, entry.id);
         }
-        self.by_id.insert(entry.id, entry);
     }
 
     /// Applies the changes made since this catalogue was read.
@@ -141,12 +147,13 @@ impl Catalogue {
                 self.moved.remove(&old.uuid);
             }
             // Another database may have taken the old name by now.
-            let named = old.filter(|old| self.get_named(&old.name) == Some(*database));
+            let named =
+                old.filter(|old| self.named(&old.name).is_some_and(|it| it.id == *database));
             if let Some(old) = named {
                 self.by_name.remove(old.name.as_str());
             }
             if let Some(entry) = entry {
-                self.insert(Arc::clone(entry));
+                self.insert(entry);
             }
         }
         self.jurisdictions.retain(|_, count| *count > 0);
@@ -192,9 +199,8 @@ impl Catalogue {
 
     /// The entry of a visible database, by UUID or name.
     pub fn find(&self, name_or_id: &str) -> Option<&CatalogueEntry> {
-        let by_uuid = |uuid| self.get(self.local(uuid)).filter(|it| it.uuid == uuid);
-        let entry = name_or_id.parse().ok().and_then(by_uuid);
-        let entry = entry.or_else(|| self.by_name.get(name_or_id).map(|entry| &**entry));
+        let entry = self.identified(name_or_id);
+        let entry = entry.or_else(|| self.named(name_or_id));
         entry.filter(|entry| entry.is_visible())
     }
 
@@ -227,13 +233,14 @@ impl Catalogue {
         self.ends.of_database(database)
     }
 
-    fn get_named(&self, name: &str) -> Option<LocalId> {
-        self.by_name.get(name).map(|entry| entry.id)
+    /// Returns the local ids of all entries, in their order.
+    pub fn ids(&self) -> impl Iterator<Item = LocalId> {
+        self.by_id.keys().copied()
     }
 
     /// Returns all entries in name order, including hidden and unfinished ones.
     pub fn entries(&self) -> impl Iterator<Item = &CatalogueEntry> {
-        self.by_name.values().map(|entry| &**entry)
+        self.by_name.keys().map(|entry| &*entry.0)
     }
 
     /// Returns the entries that requests can find, in name order.

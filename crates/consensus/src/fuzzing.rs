@@ -133,7 +133,7 @@ pub fn manifests() -> Vec<Vec<u8>> {
     let positions = [(LocalId::from_bytes([7; 16]), position(9))];
     let manifest = Manifest {
         index: Some(crate::LogIndex(12)),
-        positions: positions.into(),
+        positions: positions.into_iter().collect(),
     };
     vec![Manifest::default().encode(), manifest.encode()]
 }

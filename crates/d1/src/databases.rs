@@ -277,6 +277,7 @@ pub(crate) async fn list(call: Call<'_>, _: Body) -> Reply {
         name: asked.name,
         offset: (page - 1).saturating_mul(per_page),
         limit: per_page,
+        ..ListDatabases::default()
     };
     let listed = &|| async {
         let found = caller.databases(wanted.clone());

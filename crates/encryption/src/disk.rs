@@ -1,6 +1,7 @@
 //! A disk that encrypts the content of files on another disk. Their names, sizes and times stay visible.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -164,8 +165,8 @@ impl Disk for EncryptedDisk {
         self.inner.temporary_dir(directory, prefix)
     }
 
-    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        self.inner.list(directory)
+    fn list(&self, directory: &Path, each: &mut dyn FnMut(&OsStr)) -> io::Result<()> {
+        self.inner.list(directory, each)
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {

@@ -12,7 +12,7 @@ use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Rules, Statement};
 
 use crate::error::{EngineError, OpenError, ReadError};
 use crate::files::genesis;
-use crate::files::open_directory::OpenDirectory;
+use crate::files::open_directory::{OpenDirectory, resolve};
 use crate::files::positions_journal::Journal;
 use crate::files::{self, MAIN_NEW, POSITIONS, at};
 use crate::options::Options;
@@ -51,20 +51,21 @@ impl Database {
     /// Opens or creates the database in `directory`, and finds its position by matching the checksum of its pages. Without a match,
     /// reads fail. A large database uses its stored page hashes instead of a scan, so damage is detected only on a later read.
     pub fn open(directory: &DiskPath, id: LocalId, options: &Options) -> Result<Opened, OpenError> {
-        let is_new = directory.create_dir().is_ok();
-        if !is_new && !directory.is_dir() {
+        let has_main = files::main_path(directory).exists();
+        let is_new = !has_main && directory.create_dir().is_ok();
+        if !has_main && !is_new && !directory.is_dir() {
             directory
                 .create_dir_all()
                 .map_err(at("create", directory))?;
         }
-        let path = directory.canonicalize().map_err(at("resolve", directory))?;
+        let path = resolve(directory).map_err(at("resolve", directory))?;
         let claim = OpenDirectory::claim(&path).ok_or_else(|| OpenError::AlreadyOpen {
             directory: path.clone(),
         })?;
         // A start reads the internal databases before it replays the Raft log.
         match is_new && !id.is_internal() {
             true => create_files(&path, id)?,
-            false => prepare_directory(&path)?,
+            false => prepare_directory(&path, has_main)?,
         }
         let shared = Arc::new(Shared::open(id, path, options.clone(), claim)?);
         let owner = Owner::open(Arc::clone(&shared))?;
@@ -214,6 +215,11 @@ impl Database {
         self.readers.close_idle();
     }
 
+    /// Whether the owner or a reader has a private connection.
+    pub fn has_connections(&self) -> bool {
+        self.readers.last_use.get().is_some() || self.shared.owner_use.get().is_some()
+    }
+
     /// Takes a snapshot of the applied state, for reading its raw pages.
     pub fn snapshot(&self) -> Result<Snapshot, EngineError> {
         Snapshot::take(&self.shared)
@@ -288,16 +294,16 @@ fn create_files(directory: &DiskPath, id: LocalId) -> Result<(), EngineError> {
         new.rename(&main)
     };
     write().map_err(at("create", &main))?;
-    Journal::create_unsynced(directory, id)
+    Journal::create_unsynced(directory, id, genesis::position())
 }
 
 /// Removes what a crash has left in the directory, and gives it a database file if it has none.
-fn prepare_directory(directory: &DiskPath) -> Result<(), OpenError> {
+fn prepare_directory(directory: &DiskPath, has_main: bool) -> Result<(), OpenError> {
     for left_over in [MAIN_NEW.to_owned(), format!("{POSITIONS}.new")] {
         files::remove(&directory.join(left_over))?;
     }
     let main = files::main_path(directory);
-    if !main.try_exists().map_err(at("look for", &main))? {
+    if !has_main && !main.try_exists().map_err(at("look for", &main))? {
         // Without a database file, any WAL or journal here belongs to an earlier database.
         files::remove_side_files(directory)?;
         files::remove(&directory.join(POSITIONS))?;

@@ -3,3 +3,4 @@
 pub(crate) mod file_assembly;
 pub(crate) mod file_copy;
 pub(crate) mod rebuild;
+pub(crate) mod small_copy;

@@ -58,10 +58,11 @@ pub use images::file_assembly::{
     AssemblyError, Image, ImageReceiver, OldPages, PageError, PageSource, ReceivedImage, SavedPages,
 };
 pub use images::rebuild::{Prepared, Rebuild};
+pub use images::small_copy::SmallCopy;
 pub use open_database::OpenDatabase;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::copier::{Copier, CopyResult};
-pub use owner::sync::sync_wals;
+pub use owner::sync::{WAL_FILES, sync_files};
 pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner, UsedPages};
 pub use read::branch_view::StatePages;
 pub use read::pinned_read::PinnedRead;

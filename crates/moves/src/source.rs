@@ -117,7 +117,7 @@ impl Leader {
         Ok(MovedMetadata {
             replicated: entry.replicated,
             size_limit: entry.size_limit,
-            attributes: entry.attributes.clone(),
+            attributes: entry.attributes.clone().into(),
             answers,
             epoch_ends: catalogue.epoch_ends(row.source),
             generations: GenerationRange::of(

@@ -8,13 +8,14 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::{Deletion, DeletionReader};
 use tidemark_catalogue::erasures::Record;
-use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading};
 use tidemark_consensus::Replay;
 use tidemark_engine::{Control, Database, Prepared, genesis_position};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{Epoch, LocalId, Position, Seq};
+use tidemark_replication::read_whole_catalogue;
 
 use super::evidence::{EpochSeq, Evidence, Goal, Logs, age};
 use super::rebuild::{self, VerifiedState};
@@ -376,24 +377,16 @@ fn read_catalogue(directory: &DiskPath, found: &mut SearchResult<'_>) -> anyhow:
     install(directory, LocalId::CATALOGUE, found.proved.position)?;
     let options = tidemark_engine::Options::default();
     let opened = Database::open(directory, LocalId::CATALOGUE, &options)?;
-    let mut reader = CatalogueReader::default();
+    let (_, catalogue) = read_whole_catalogue(&opened.database)?;
     let control = Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT);
-    let statements = reader.statements();
-    opened.database.read(&statements, &control, &mut reader)?;
-    match reader.finish()? {
-        CatalogueReading::Whole(catalogue) => {
-            found.changed =
-                uncatalogued::read_recent_changes(&opened.database, &catalogue, &control)?;
-            let erased = uncatalogued::read_erased(&opened.database, &catalogue, &control)?;
-            found.erased = erased.into_iter().map(|it| (it.id, it)).collect();
-            let deletions = DeletionReader::read(None, |statement, sink| {
-                opened.database.read(&[statement], &control, sink).map(drop)
-            });
-            // The deletion records only supply names for the report, so an error in them must not stop a recovery.
-            let deletions = deletions.ok().and_then(|it| it.finish().ok());
-            found.deletions = deletions.unwrap_or_default();
-            Ok(catalogue)
-        }
-        CatalogueReading::Changes(_) | CatalogueReading::Lost => bail!("it was read in part"),
-    }
+    found.changed = uncatalogued::read_recent_changes(&opened.database, &catalogue, &control)?;
+    let erased = uncatalogued::read_erased(&opened.database, &catalogue, &control)?;
+    found.erased = erased.into_iter().map(|it| (it.id, it)).collect();
+    let deletions = DeletionReader::read(None, |statement, sink| {
+        opened.database.read(&[statement], &control, sink).map(drop)
+    });
+    // The deletion records only supply names for the report, so an error in them must not stop a recovery.
+    let deletions = deletions.ok().and_then(|it| it.finish().ok());
+    found.deletions = deletions.unwrap_or_default();
+    Ok(catalogue)
 }

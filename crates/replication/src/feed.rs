@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tidemark_host::budget::{Holder, Pool, Reservation};
 use tidemark_protocol::node::{DatabaseReplica, ReplicaStatus};
-use tidemark_protocol::{LocalId, NodeId, Position, Region, Transaction};
+use tidemark_protocol::{CompactMap, LocalId, NodeId, Position, Region, Transaction};
 use tokio::time::Instant;
 
 use crate::source::Withheld;
@@ -44,7 +44,9 @@ pub struct Feed {
 
 #[derive(Debug)]
 struct FeedBuffer {
-    databases: HashMap<LocalId, Tail>,
+    newest: CompactMap<LocalId, Position>,
+    /// The last transactions of each database that has any here. They lead to its newest position.
+    tails: HashMap<LocalId, VecDeque<Transaction>>,
     /// The eviction queue: the database of each transaction, oldest first. Excludes those spared by a `Hold`.
     order: VecDeque<LocalId>,
     bytes: Reservation,
@@ -53,7 +55,7 @@ struct FeedBuffer {
     commits: u64,
 }
 
-/// Counts a database's `Hold` guards, and the transactions spared from eviction, which are the oldest of its `Tail`.
+/// Counts a database's `Hold` guards, and the transactions spared from eviction, which are the oldest of its tail.
 #[derive(Debug, Default)]
 struct HoldCounts {
     holds: usize,
@@ -78,39 +80,14 @@ impl Drop for Hold {
     }
 }
 
-/// The last transactions of one database, which lead to its newest position.
-#[derive(Debug)]
-struct Tail {
-    transactions: VecDeque<Transaction>,
-    newest: Position,
-}
-
-impl Tail {
-    fn at(newest: Position) -> Self {
-        Self {
-            transactions: VecDeque::new(),
-            newest,
-        }
-    }
-
-    /// Removes the oldest transaction. The queue shrinks with its content, so that an idle database keeps no buffer.
-    fn pop_oldest(&mut self) -> Option<Transaction> {
-        let oldest = self.transactions.pop_front();
-        let left = self.transactions.len();
-        if left * 4 < self.transactions.capacity() {
-            self.transactions.shrink_to(left * 2);
-        }
-        oldest
-    }
-}
-
 impl Feed {
     /// Creates a feed whose size limit in bytes is the size of the pool `memory`.
     pub fn new(memory: Pool) -> Self {
         Self {
             bytes_max: memory.size(),
             recent: Mutex::new(FeedBuffer {
-                databases: HashMap::new(),
+                newest: CompactMap::default(),
+                tails: HashMap::new(),
                 order: VecDeque::new(),
                 bytes: Reservation::empty(memory, Holder::NODE),
                 held: BTreeMap::new(),
@@ -123,13 +100,9 @@ impl Feed {
     /// Records the position of a database that was just opened.
     pub fn begin(&self, database: LocalId, newest: Position) {
         let mut recent = self.recent.lock();
-        if recent
-            .databases
-            .get(&database)
-            .is_none_or(|tail| tail.newest != newest)
-        {
+        if recent.newest.get(&database) != Some(&newest) {
             recent.forget(database);
-            recent.databases.insert(database, Tail::at(newest));
+            recent.newest.insert(database, newest);
             recent.commits += newest.seq.0;
         }
     }
@@ -159,18 +132,16 @@ impl Feed {
             return self.begin(header.database, header.next);
         }
         let mut recent = self.recent.lock();
-        let known = recent.databases.get(&header.database);
-        if known.is_some_and(|tail| tail.newest != header.base) {
+        let known = recent.newest.get(&header.database);
+        if known.is_some_and(|newest| *newest != header.base) {
             // After a restart the Raft log is replayed from before the files' position. Restart the tail at this transaction.
             recent.forget(header.database);
         }
-        let counted = recent.databases.get(&header.database);
-        recent.commits -= counted.map_or(0, |tail| tail.newest.seq.0);
+        let counted = recent.newest.insert(header.database, header.next);
+        recent.commits -= counted.map_or(0, |newest| newest.seq.0);
         recent.commits += header.next.seq.0;
-        let tail = recent.databases.entry(header.database);
-        let tail = tail.or_insert_with(|| Tail::at(header.base));
-        tail.newest = header.next;
-        tail.transactions.push_back(transaction);
+        let tail = recent.tails.entry(header.database).or_default();
+        tail.push_back(transaction);
         recent.order.push_back(header.database);
         recent.bytes.grow(bytes);
         while recent.bytes.amount() > self.bytes_max {
@@ -186,23 +157,23 @@ impl Feed {
     /// Returns the transactions after `position`, up to `bytes_max` bytes. The first one may exceed that limit.
     pub fn after(&self, database: LocalId, position: Position, bytes_max: usize) -> After {
         let recent = self.recent.lock();
-        let Some(tail) = recent.databases.get(&database) else {
-            return After::Gap;
-        };
-        if tail.newest == position {
+        if recent.newest.get(&database) == Some(&position) {
             return After::UpToDate;
         }
+        let Some(tail) = recent.tails.get(&database) else {
+            return After::Gap;
+        };
         let key = (position.epoch, position.seq);
-        let start = tail.transactions.partition_point(|transaction| {
+        let start = tail.partition_point(|transaction| {
             let base = transaction.header().base;
             (base.epoch, base.seq) < key
         });
-        match tail.transactions.get(start) {
+        match tail.get(start) {
             Some(first) if first.header().base == position => {}
             _ => return After::Gap,
         }
         let mut bytes = 0;
-        let transactions = tail.transactions.range(start..).take_while(|transaction| {
+        let transactions = tail.range(start..).take_while(|transaction| {
             let before = bytes;
             bytes += transaction.encoded().len();
             before == 0 || bytes <= bytes_max
@@ -213,15 +184,15 @@ impl Feed {
     /// Whether a database went through `state`, judging only by the transactions in memory.
     pub fn lineage(&self, database: LocalId, state: Position) -> Lineage {
         let recent = self.recent.lock();
-        let Some(tail) = recent.databases.get(&database) else {
+        let Some(&newest) = recent.newest.get(&database) else {
             return Lineage::Unknown;
         };
+        let empty = VecDeque::new();
+        let tail = recent.tails.get(&database).unwrap_or(&empty);
         let base = |transaction: &Transaction| transaction.header().base;
-        let oldest = tail.transactions.front().map_or(tail.newest, base);
-        let found = tail
-            .transactions
-            .binary_search_by(|one| base(one).age(&state));
-        if state == tail.newest || found.is_ok_and(|at| base(&tail.transactions[at]) == state) {
+        let oldest = tail.front().map_or(newest, base);
+        let found = tail.binary_search_by(|one| base(one).age(&state));
+        if state == newest || found.is_ok_and(|at| base(&tail[at]) == state) {
             Lineage::Contains
         } else if state.reached(&oldest) {
             Lineage::Lacks
@@ -232,11 +203,7 @@ impl Feed {
 
     /// Returns the newest position of a database, if it is known.
     pub fn newest(&self, database: LocalId) -> Option<Position> {
-        self.recent
-            .lock()
-            .databases
-            .get(&database)
-            .map(|tail| tail.newest)
+        self.recent.lock().newest.get(&database).copied()
     }
 
     /// Returns the sum of the newest sequence numbers of all databases.
@@ -333,14 +300,11 @@ impl FeedBuffer {
         let Some(database) = self.order.pop_front() else {
             return;
         };
-        let tail = self.databases.get_mut(&database);
-        let tail = tail.expect("`order` lists only tails");
         let Some(held) = self.held.get_mut(&database) else {
-            self.bytes
-                .shrink(tail.pop_oldest().map_or(0, |it| it.encoded().len()));
-            return;
+            let bytes = self.pop_oldest(database);
+            return self.bytes.shrink(bytes);
         };
-        let bytes = tail.transactions[held.spared].encoded().len();
+        let bytes = self.tails[&database][held.spared].encoded().len();
         self.bytes.shrink(bytes);
         held.spared += 1;
         held.bytes += bytes;
@@ -353,25 +317,35 @@ impl FeedBuffer {
 
     /// Evicts the oldest transaction that a `Hold` has spared. Returns false if the database has none.
     fn drop_spared(&mut self, database: LocalId) -> bool {
-        let Some(held) = self.held.get_mut(&database).filter(|held| held.spared > 0) else {
+        if self.held.get(&database).is_none_or(|held| held.spared == 0) {
             return false;
-        };
-        let tail = self.databases.get_mut(&database);
-        let oldest = tail.and_then(Tail::pop_oldest);
+        }
+        let bytes = self.pop_oldest(database);
+        let held = self.held.get_mut(&database).expect("it is held");
         held.spared -= 1;
-        held.bytes -= oldest.expect("it is in its tail").encoded().len();
+        held.bytes -= bytes;
         true
+    }
+
+    /// Removes the oldest transaction of a database, and returns its size. The tail shrinks with it, so that an idle database keeps none.
+    fn pop_oldest(&mut self, database: LocalId) -> usize {
+        let tail = self.tails.get_mut(&database).expect("it has a tail");
+        let oldest = tail.pop_front().expect("no tail is empty");
+        if tail.is_empty() {
+            self.tails.remove(&database);
+        } else if tail.len() * 4 < tail.capacity() {
+            tail.shrink_to(tail.len() * 2);
+        }
+        oldest.encoded().len()
     }
 
     fn forget(&mut self, database: LocalId) {
         while self.drop_spared(database) {}
-        if let Some(tail) = self.databases.remove(&database) {
-            self.commits -= tail.newest.seq.0;
-            let bytes: usize = tail.transactions.iter().map(|t| t.encoded().len()).sum();
-            self.bytes.shrink(bytes);
-            if bytes > 0 {
-                self.order.retain(|id| *id != database);
-            }
+        self.commits -= self.newest.remove(&database).map_or(0, |it| it.seq.0);
+        if let Some(tail) = self.tails.remove(&database) {
+            self.bytes
+                .shrink(tail.iter().map(|it| it.encoded().len()).sum());
+            self.order.retain(|id| *id != database);
         }
     }
 }
@@ -483,7 +457,7 @@ pub(crate) mod tests {
             }
         }
         let recent = feed.recent.lock();
-        assert_eq!(recent.databases[&idle].transactions.capacity(), 0);
+        assert!(!recent.tails.contains_key(&idle));
     }
 
     #[test]

@@ -9,11 +9,13 @@
 //! | [`Leases`] | knows the replicas that a write to a `global` database must wait for |
 //! | [`stream`] | defines the messages on that WebSocket |
 //! | [`read`] | answers a read by bookmark from a copy |
+//! | [`read_catalogue`] | reads a copy of the catalogue into memory |
 //! | [`scrub`] | rereads all copies of a node, to find damage |
 //! | [`embedded`] | tracks which pages an embedded replica of libSQL's clients lacks |
 //!
 //! This crate depends on neither consensus nor history. It reaches both through [`Source`].
 
+mod catalogue;
 mod config;
 pub mod database_metrics;
 pub mod embedded;
@@ -25,6 +27,7 @@ mod ship;
 mod source;
 pub mod stream;
 
+pub use catalogue::{CatalogueReadError, read_catalogue, read_whole_catalogue};
 pub use config::DatabaseConfig;
 pub use feed::{After, Feed};
 pub use leases::{HolderWait, Leases, Revocation};

@@ -1,6 +1,6 @@
 //! The scrub rereads all copies of a node, to find damage in pages that nothing else reads.
 //!
-//! One task visits the copies that are due, the least recently checked first. It reads at most [`Scrub::rate`] bytes and
+//! One task visits all copies in rounds, and retries those that it could not find intact between them. It reads at most [`Scrub::rate`] bytes and
 //! `COPIES_PER_SECOND_MAX` copies a second. It needs no other node. Damage on disk goes unnoticed while the OS page cache holds an
 //! intact block.
 //!
@@ -8,7 +8,7 @@
 //!   with its known hash, and a mismatch starts the node's usual repair.
 //! - A closed copy is checked directly in its files. It is opened only if it is large or its checksum is wrong.
 //!
-//! Startup verifies no pages, so every copy is due soon afterwards. During a long round, the file `scrub` stores the current copy and
+//! Startup verifies no pages, so the first round begins soon afterwards. During a long round, the file `scrub` stores the current copy and
 //! page, so a restart resumes there. The file is not synced: without it, a round begins with the first copy.
 
 use std::borrow::Borrow;
@@ -53,7 +53,7 @@ pub trait ScrubbedCopies: Send + Sync {
     /// Reports that a copy is damaged or unreadable, for a node that does not poll for damage itself.
     fn report_failure(&self, _database: LocalId) {}
 
-    /// Reports when the least recently checked copy was checked, or first seen.
+    /// Reports a time since which every copy was checked or has arrived.
     fn report_oldest(&self, _checked: Instant) {}
 }
 
@@ -82,8 +82,10 @@ type Progress = (LocalId, u32);
 struct Task<C> {
     scrub: Scrub,
     copies: C,
-    /// The times when each copy was last found intact or first seen, and when it is due.
-    times: BTreeMap<LocalId, (Instant, Instant)>,
+    /// When the last whole round began, or else the task.
+    checked_at: Instant,
+    /// The copies that their last check did not find intact, each with the beginning of the last round that did.
+    failed: BTreeMap<LocalId, Instant>,
     saved_at: Instant,
 }
 
@@ -94,52 +96,69 @@ impl Scrub {
         let mut task = Task {
             scrub: self,
             copies,
-            times: BTreeMap::new(),
+            checked_at: Instant::now(),
+            failed: BTreeMap::new(),
             saved_at: Instant::now(),
         };
         sleep(pause).await;
         let mut resumed = task.with_progress_file(read_progress).await.flatten();
-        task.list(Duration::ZERO);
         loop {
             task.run_round(resumed.take()).await;
-            sleep(pause).await;
-            task.list(task.scrub.every);
+            loop {
+                task.report_oldest();
+                sleep(pause).await;
+                if task.checked_at.elapsed() >= task.scrub.every {
+                    break;
+                }
+                task.retry_failed().await;
+            }
         }
     }
 }
 
 impl<C: ScrubbedCopies> Task<C> {
-    /// Updates the schedule: removes the copies that are gone, and adds new ones, due after `due_in`.
-    fn list(&mut self, due_in: Duration) {
-        let new = (Instant::now(), Instant::now() + due_in);
-        let with_times = |id| (id, self.times.get(&id).copied().unwrap_or(new));
-        self.times = self.copies.list().into_iter().map(with_times).collect();
+    /// Lists the copies in order, and forgets the failures of those that are gone.
+    fn list(&mut self) -> Vec<LocalId> {
+        let mut all = self.copies.list();
+        all.sort_unstable();
+        self.failed.retain(|id, _| all.binary_search(id).is_ok());
+        all
     }
 
     async fn run_round(&mut self, resumed: Option<Progress>) {
-        let round_began = Instant::now();
-        self.saved_at = round_began;
+        let began = Instant::now();
         let (first, skipped) = resumed.unwrap_or((LocalId::CATALOGUE, 0));
-        let all = self
-            .times
-            .iter()
-            .map(|(id, (_, due))| (*due, *id < first, *id));
-        let mut due: Vec<_> = all.filter(|(due, ..)| *due <= round_began).collect();
-        due.sort_unstable();
-        for (.., database) in due {
-            let began = Instant::now();
-            if self
-                .check(database, if database == first { skipped } else { 0 })
-                .await
-            {
+        let mut all = self.list();
+        let earlier = all.partition_point(|id| *id < first);
+        all.rotate_left(earlier);
+        self.check_all(all, resumed.is_some(), (first, skipped))
+            .await;
+        self.checked_at = began;
+    }
+
+    async fn retry_failed(&mut self) {
+        if !self.failed.is_empty() {
+            self.list();
+            let failed = self.failed.keys().copied().collect();
+            self.check_all(failed, false, (LocalId::CATALOGUE, 0)).await;
+        }
+    }
+
+    /// Checks these copies, without the first `skipped` pages of `first`. Then removes the progress file, if there is one.
+    async fn check_all(&mut self, all: Vec<LocalId>, has_file: bool, (first, skipped): Progress) {
+        let began = Instant::now();
+        self.saved_at = began;
+        for database in all {
+            let done = if database == first { skipped } else { 0 };
+            if self.check(database, done).await {
                 self.scrub.intact.inc();
-                self.times
-                    .insert(database, (began, began + self.scrub.every));
+                self.failed.remove(&database);
+            } else {
+                self.failed.entry(database).or_insert(self.checked_at);
             }
             sleep(Duration::from_secs(1) / COPIES_PER_SECOND_MAX).await;
         }
-        self.report_oldest();
-        if resumed.is_some() || self.saved_at > round_began {
+        if has_file || self.saved_at > began {
             self.with_progress_file(|path| path.remove_file().ok())
                 .await;
         }
@@ -205,9 +224,9 @@ impl<C: ScrubbedCopies> Task<C> {
     }
 
     fn report_oldest(&self) {
-        let oldest = self.times.values().map(|(checked, _)| *checked).min();
+        let oldest = self.failed.values().copied();
         self.copies
-            .report_oldest(oldest.unwrap_or_else(Instant::now));
+            .report_oldest(oldest.fold(self.checked_at, Instant::min));
     }
 
     async fn with_progress_file<T: Send + 'static>(

@@ -21,7 +21,7 @@ use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, LocalId, NodeId, Position, RequestId, Rights, Seq,
     Statement, Term, Value,
 };
-use tidemark_replication::Shipper;
+use tidemark_replication::{Shipper, read_catalogue};
 use tokio::sync::{OnceCell, watch};
 
 use crate::databases::{Databases, DatabasesError};
@@ -90,7 +90,7 @@ impl CatalogueView {
         })
     }
 
-    /// Returns the newest catalogue state that this node has read. While a caller holds it, each update must clone it.
+    /// Returns the newest catalogue state that this node has read.
     pub(crate) fn get(&self) -> Option<Arc<Catalogue>> {
         self.databases.context.catalogue.read().clone()
     }
@@ -239,8 +239,7 @@ impl CatalogueView {
             };
             return Ok(Some((position, unchanged)));
         }
-        let changes = self.get().and_then(|known| known.changes());
-        let read = read_catalogue(handle, read_at.zip(changes))?;
+        let read = read_changes(handle, read_at, self.get())?;
         Ok(read.map(|(position, reading)| (position, self.adopt(reading))))
     }
 
@@ -251,8 +250,9 @@ impl CatalogueView {
         let edited = edited.unwrap_or_default();
         match (reading, &mut *current) {
             (CatalogueReading::Changes(changes), Some(current)) => {
-                self.shipper.jurisdictions.change(&changes);
                 Arc::make_mut(current).apply(&changes);
+                let changed = changes.databases().map(|(database, _)| database);
+                self.shipper.jurisdictions.adopt(current, changed);
                 let (listed, gone): (Vec<_>, Vec<_>) =
                     changes.databases().partition(|(_, entry)| entry.is_some());
                 let ids = |of: Vec<(LocalId, _)>| of.into_iter().map(|(id, _)| id).collect();
@@ -265,13 +265,13 @@ impl CatalogueView {
             }
             (CatalogueReading::Whole(new), current) => {
                 let new = Arc::new(new);
-                self.shipper.jurisdictions.adopt(&new);
                 let old = current.replace(Arc::clone(&new));
-                let before = old.iter().flat_map(|old| old.entries());
-                let gone = before.filter(|entry| new.get(entry.id).is_none());
+                let before = || old.iter().flat_map(|old| old.ids());
+                self.shipper.jurisdictions.adopt(&new, before());
+                let gone = before().filter(|id| new.get(*id).is_none());
                 CatalogueUpdate {
-                    gone: gone.map(|entry| entry.id).collect(),
-                    listed: new.entries().map(|entry| entry.id).collect(),
+                    gone: gone.collect(),
+                    listed: new.ids().collect(),
                     edited,
                     new,
                 }
@@ -284,50 +284,38 @@ impl CatalogueView {
         }
     }
 
-    /// Removes the databases that were deleted while this node was down.
-    pub(crate) async fn remove_leftovers(&self) -> Result<(), PrimaryError> {
+    /// Removes the databases that were deleted while this node was down. `on_disk` must have been listed before the last refresh.
+    pub(crate) fn remove_leftovers(&self, on_disk: Vec<LocalId>) {
         let Some(catalogue) = self.get() else {
-            return Ok(());
+            return;
         };
-        for database in self.databases.on_disk()? {
+        for database in on_disk {
             if database != LocalId::CATALOGUE && catalogue.get(database).is_none() {
                 self.databases.remove(database);
             }
         }
-        Ok(())
     }
 }
 
-/// Reads the changes since the `known` position and count of changes, or else the whole catalogue. Returns `None` before
-/// its first write.
-fn read_catalogue(
+/// Reads the changes since `known`, the state at `read_at`, or else the whole catalogue. Returns `None` before its first write.
+fn read_changes(
     handle: &DatabaseHandle,
-    known: Option<(Position, u64)>,
+    read_at: Option<Position>,
+    known: Option<Arc<Catalogue>>,
 ) -> Result<Option<(Position, CatalogueReading)>, PrimaryError> {
     let position = handle.database().position();
     if position.is_none_or(|position| position.seq == Seq::ZERO) {
         return Ok(None);
     }
-    if let Some((read_at, changes)) = known {
-        let (position, reading) = read_with(handle.database(), CatalogueReader::since(changes))?;
+    let read = |reader| read_catalogue(handle.database(), reader).map_err(PrimaryError::catalogue);
+    if let Some((read_at, changes)) = read_at.zip(known.as_ref().and_then(|it| it.changes())) {
+        let (position, reading) = read(CatalogueReader::since(changes))?;
         let same_history = position.epoch == read_at.epoch;
         if same_history && !matches!(reading, CatalogueReading::Lost) {
             return Ok(Some((position, reading)));
         }
     }
-    read_with(handle.database(), CatalogueReader::default()).map(Some)
-}
-
-fn read_with(
-    database: &Database,
-    mut reader: CatalogueReader,
-) -> Result<(Position, CatalogueReading), PrimaryError> {
-    let control = Control::until(std::time::Instant::now() + CATALOGUE_DEADLINE);
-    let position = database
-        .read(&reader.statements(), &control, &mut reader)
-        .map_err(PrimaryError::catalogue)?;
-    let read = reader.finish().map_err(PrimaryError::catalogue)?;
-    Ok((position, read))
+    read(CatalogueReader::replacing(known)).map(Some)
 }
 
 /// Runs a query on an internal database. Blocks.
@@ -361,16 +349,6 @@ pub(crate) async fn has_replica(databases: &Arc<Databases>, node: NodeId) -> boo
     let select = replicas::find(node);
     let catalogue = databases.handle(LocalId::CATALOGUE).await;
     catalogue.is_ok_and(|it| read_rows(it.database(), select).is_ok_and(|rows| !rows.is_empty()))
-}
-
-/// Reads a whole catalogue. Blocks.
-pub(crate) fn read_whole(database: &Database) -> Result<(Position, Catalogue), PrimaryError> {
-    match read_with(database, CatalogueReader::default())? {
-        (position, CatalogueReading::Whole(catalogue)) => Ok((position, catalogue)),
-        (_, CatalogueReading::Changes(_) | CatalogueReading::Lost) => {
-            unreachable!("the whole catalogue was asked for")
-        }
-    }
 }
 
 #[cfg(test)]

@@ -9,12 +9,15 @@
 //! A crash loses the list. The replay of the log opens each database that was on it, and finds its files ahead of the manifest. Such a database
 //! gets a checkpoint, which writes its pages again: after a failed sync, the kernel may show frames that it will never write.
 
+use std::collections::HashSet;
 use std::io;
 
-use tidemark_engine::{EngineError, sync_wals};
+use tidemark_consensus::Manifest;
+use tidemark_engine::{EngineError, WAL_FILES, sync_files};
+use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position, with_causes};
 
-use super::{DatabaseState, Databases};
+use super::Databases;
 use crate::pipeline::ShortWal;
 
 /// Up to this many databases, checkpoints cost little, and each closed database is whole in its `main.db`.
@@ -26,12 +29,34 @@ impl Databases {
     pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
         let short_wal = self.short_wal(database);
         // Do not hold the handle across the await: that would keep the files from closing.
-        let persisted = match self.slots.read().get(&database) {
-            Some(DatabaseState::Open(handle)) => handle.persist_with(short_wal),
-            Some(DatabaseState::Asleep(asleep)) => return Ok(Some(asleep.durable)),
-            None => return Ok(None),
+        let persisted = {
+            let slots = self.slots.read();
+            match slots.handle(database) {
+                Some(handle) => handle.persist_with(short_wal),
+                None => return Ok(slots.asleep(database).map(|it| it.durable)),
+            }
         };
         persisted.await.map(Some)
+    }
+
+    /// Returns the open databases, and a check that all others are durable as `manifest` has them. The check visits every database, so
+    /// it belongs on a SQL thread. It returns one that is not.
+    pub(crate) fn open_and_check(
+        &self,
+        manifest: Manifest,
+    ) -> (
+        Vec<LocalId>,
+        impl FnOnce() -> Option<(LocalId, Position)> + Send + use<>,
+    ) {
+        let (open, rows) = self.slots.read().split();
+        let is_open = HashSet::<_>::from_iter(open.iter().copied());
+        let check = move || {
+            let is_durable = |id, at| rows.get(id).is_some_and(|it| it.durable.reached(at));
+            let mut all = manifest.positions.iter();
+            let missing = all.find(|(id, at)| !is_durable(id, at) && !is_open.contains(id));
+            missing.map(|(database, at)| (*database, *at))
+        };
+        (open, check)
     }
 
     pub(super) fn short_wal(&self, database: LocalId) -> ShortWal {
@@ -41,19 +66,31 @@ impl Databases {
         }
     }
 
-    fn are_many(&self) -> bool {
-        fail::fail_point!("assume::many_databases", |_| true);
-        self.slots.read().len() > FEW_DATABASES_MAX
+    pub(super) fn are_many(&self) -> bool {
+        are_many(self.slots.read().len())
     }
 
-    /// Syncs the listed WALs, and blocks meanwhile. A failure ends the node, because a second try could succeed without the data.
+    /// Syncs the listed WALs, and the names of all databases, which even an earlier process may have left unsynced. Blocks.
     pub(crate) fn sync_listed(&self) -> io::Result<()> {
         fail::fail_point!("sabotage::listed_sync", |_| Ok(()));
+        self.sync_together(WAL_FILES, || {
+            let listed = std::mem::take(&mut *self.context.unsynced.lock());
+            listed.into_iter().map(|it| self.directory(it)).collect()
+        })?;
+        self.root.sync()
+    }
+
+    /// Syncs the files with these names in many directories, and blocks meanwhile. A failure ends the node, because a second try could
+    /// succeed without the data, also that of other files.
+    pub(super) fn sync_together(
+        &self,
+        names: &[&str],
+        directories: impl FnOnce() -> Vec<DiskPath>,
+    ) -> io::Result<()> {
         let mut has_failed = self.has_sync_failed.lock();
-        let listed = std::mem::take(&mut *self.context.unsynced.lock());
-        let directories = Vec::from_iter(listed.into_iter().map(|it| self.directory(it)));
+        let directories = directories();
         if !directories.is_empty()
-            && let Err(error) = sync_wals(&self.root, &self.root_handle, &directories)
+            && let Err(error) = sync_files(&self.root, &self.root_handle, &directories, names)
         {
             *has_failed = true;
             self.context.fail(with_causes(&error));
@@ -65,4 +102,10 @@ impl Databases {
             false => Ok(()),
         }
     }
+}
+
+/// Whether so many databases are synced together, and stay open while there is room.
+pub(super) fn are_many(count: usize) -> bool {
+    fail::fail_point!("assume::many_databases", |_| true);
+    count > FEW_DATABASES_MAX
 }

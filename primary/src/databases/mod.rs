@@ -1,5 +1,6 @@
 //! The databases of a node. Each is opened on demand, and has a [`DatabaseHandle`] while it is open.
 //!
+//! - [`table`] has the state of each, and [`startup`] fills it.
 //! - [`sleep`] closes idle databases, and [`removal`] removes the files of deleted ones.
 //! - [`durability`] makes their files durable, so that the Raft log can be purged.
 //! - [`install`] fetches copies from a peer, and [`replacement`] puts them in place.
@@ -13,10 +14,12 @@ mod repair;
 mod replacement;
 mod scrub;
 mod sleep;
+mod startup;
+mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,8 +27,7 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tidemark_engine::{
-    Database, ImageReceiver, Listeners, Options, genesis_position, is_marked_damaged, is_open,
-    mark_damaged, opens_quickly,
+    Database, Listeners, Options, genesis_position, is_marked_damaged, is_open, mark_damaged,
 };
 use tidemark_history::Archive;
 use tidemark_host::budget::{Holder, Reservation};
@@ -35,6 +37,7 @@ use tidemark_replication::read::export_permit;
 use tokio::sync::Mutex;
 
 use self::error::io_error;
+use self::table::{Asleep, DatabaseState, Table};
 use crate::pipeline::{DatabaseHandle, HighestProposed, PipelineContext};
 
 pub(crate) use self::install::{ImageServer, Installer};
@@ -49,26 +52,8 @@ const READERS_TIMEOUT: Duration = Duration::from_secs(120);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of locks under which files are opened and closed. Databases that share one wait for each other.
 const OPEN_LOCKS: usize = 64;
-
-#[derive(Clone, Debug)]
-enum DatabaseState {
-    Open(Arc<DatabaseHandle>),
-    /// The files are closed or closing. A database that was never written to has none yet.
-    Asleep(Asleep),
-}
-
-#[derive(Clone, Debug)]
-struct Asleep {
-    /// The position that is durable in the files, or will be before the next manifest is saved. Later commits are in the Raft log, whose replay opens the database.
-    durable: Position,
-    /// Whether this process had the files open before. If so, the Raft log replay at startup can no longer repair them.
-    was_open: bool,
-    proposed: HighestProposed,
-}
-
-/// The state of each database, looked up by every request. A fast hash is safe because clients do not choose the ids. Its seed is
-/// fixed, so that simulations are deterministic.
-type DatabaseStates = HashMap<LocalId, DatabaseState, foldhash::fast::FixedState>;
+/// A loop over all databases holds the table's lock for this many at a time.
+const ROWS_AT_ONCE: usize = 1024;
 
 /// The databases of a node.
 #[derive(Debug)]
@@ -81,7 +66,7 @@ pub(crate) struct Databases {
     pub(crate) context: Arc<PipelineContext>,
     /// The store of past states, if the history is enabled. Set before the Raft log is replayed.
     pub(crate) archive: OnceLock<Arc<Archive>>,
-    slots: RwLock<DatabaseStates>,
+    slots: RwLock<Table>,
     /// Databases that were deleted since this process started, or whose removal it finished.
     gone: RwLock<HashSet<LocalId>>,
     /// Databases whose files are being replaced.
@@ -96,7 +81,7 @@ pub(crate) struct Databases {
     removing: parking_lot::Mutex<HashSet<LocalId>>,
     /// Striped locks, held while a database is opened, closed or removed, so the same files are never open twice.
     open_lock: [Mutex<()>; OPEN_LOCKS],
-    /// Whether a sync of the listed WALs has failed. It is locked during each such sync.
+    /// Whether a sync of many databases together has failed. It is locked during each such sync.
     has_sync_failed: parking_lot::Mutex<bool>,
     /// The node is stopping and opens no more databases.
     closed: AtomicBool,
@@ -131,37 +116,10 @@ impl Databases {
         }))
     }
 
-    /// The databases that have files here.
+    /// The databases that have files here, in order. Blocks.
     pub(crate) fn on_disk(&self) -> Result<Vec<LocalId>, DatabasesError> {
-        let paths = self.root.list().map_err(io_error("list", &self.root))?;
-        Ok(paths
-            .iter()
-            .filter_map(|it| it.name().parse().ok())
-            .collect())
-    }
-
-    /// Registers the databases that have files, at their positions in the manifest. Those that may take long to open
-    /// are opened now.
-    pub(crate) async fn recover(
-        self: &Arc<Self>,
-        durable: &HashMap<LocalId, Position>,
-    ) -> Result<(), DatabasesError> {
-        for database in self.on_disk()? {
-            let at = durable.get(&database).copied();
-            self.register(database, at.unwrap_or_else(genesis_position));
-            if ImageReceiver::path_in(&self.directory(database)).exists() {
-                self.unfinished.lock().insert(database);
-            }
-            // Check a database that is already open, which is the catalogue. The others are checked when they open.
-            if let (Some(handle), Some(at)) = (self.peek(database), at) {
-                self.check_reached(&handle, at, false);
-            }
-            if !opens_quickly(&self.directory(database)) {
-                self.make_room_for(database).await;
-                self.open(database).await?;
-            }
-        }
-        Ok(())
+        let listed = self.root.list_parsed();
+        listed.map_err(io_error("list", &self.root))
     }
 
     /// Registers a database that the catalogue lists. It gets files when they are needed.
@@ -173,19 +131,15 @@ impl Databases {
 
     fn register(&self, database: LocalId, durable: Position) {
         let mut slots = self.slots.write();
-        slots.entry(database).or_insert_with(|| {
+        if !slots.has(database) {
             self.context.feed.begin(database, durable);
-            DatabaseState::Asleep(Asleep {
-                durable,
-                was_open: false,
-                proposed: HighestProposed::default(),
-            })
-        });
+            slots.set_asleep(database, Asleep::unopened(durable));
+        }
     }
 
     /// Whether the database is registered, whether open or closed.
     pub(crate) fn has(&self, database: LocalId) -> bool {
-        self.slots.read().contains_key(&database)
+        self.slots.read().has(database)
     }
 
     /// Returns the handle of an open database, and marks it as recently used.
@@ -197,10 +151,7 @@ impl Databases {
 
     /// Like [`Databases::get`], without marking the database as recently used.
     pub(crate) fn peek(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
-        match self.slots.read().get(&database)? {
-            DatabaseState::Open(handle) => Some(Arc::clone(handle)),
-            DatabaseState::Asleep(_) => None,
-        }
+        self.slots.read().handle(database).cloned()
     }
 
     /// Returns a committed position that includes every answered write, without opening the database.
@@ -217,9 +168,10 @@ impl Databases {
 
     /// The applied position. It is `None` if the database is not here, or its files are damaged.
     pub(crate) fn position(&self, database: LocalId) -> Option<Position> {
-        match self.slots.read().get(&database)? {
-            DatabaseState::Open(handle) => handle.database().position(),
-            DatabaseState::Asleep(slot) => Some(slot.durable),
+        let slots = self.slots.read();
+        match slots.handle(database) {
+            Some(handle) => handle.database().position(),
+            None => Some(slots.asleep(database)?.durable),
         }
     }
 
@@ -239,27 +191,38 @@ impl Databases {
             .ok()
     }
 
-    /// The open databases.
-    pub(crate) fn all(&self) -> Vec<Arc<DatabaseHandle>> {
-        let open = |slot: &DatabaseState| match slot {
-            DatabaseState::Open(handle) => Some(Arc::clone(handle)),
-            DatabaseState::Asleep(_) => None,
-        };
-        self.slots.read().values().filter_map(open).collect()
+    /// Like [`Self::wake`], for work that goes through all databases. It does not count as a use, so it pushes no other database out.
+    pub(crate) async fn visit(self: &Arc<Self>, database: LocalId) -> Option<Arc<DatabaseHandle>> {
+        if let Some(handle) = self.peek(database) {
+            return Some(handle);
+        }
+        self.make_room_for(database).await;
+        let handle = self.wake(database).await?;
+        handle.note_use(sleep::NEVER_USED);
+        Some(handle)
     }
 
-    /// Returns the open databases and the positions of the closed ones, read atomically.
-    pub(crate) fn open_and_closed(&self) -> (Vec<Arc<DatabaseHandle>>, HashMap<LocalId, Position>) {
-        let slots = self.slots.read();
-        let mut handles = Vec::new();
-        let mut asleep = HashMap::new();
-        for (database, slot) in &*slots {
-            match slot {
-                DatabaseState::Open(handle) => handles.push(Arc::clone(handle)),
-                DatabaseState::Asleep(slot) => drop(asleep.insert(*database, slot.durable)),
-            }
-        }
-        (handles, asleep)
+    /// The open databases.
+    pub(crate) fn all(&self) -> Vec<Arc<DatabaseHandle>> {
+        self.slots.read().handles().cloned().collect()
+    }
+
+    /// Describes the databases after `after`, in the order of their ids. `describe` gets the handle of an open database, or the position
+    /// of a closed one. It runs under the table's lock, which is released now and then.
+    pub(crate) fn walk<T>(
+        &self,
+        mut after: Option<LocalId>,
+        describe: impl Fn(LocalId, Result<&Arc<DatabaseHandle>, Position>) -> Option<T>,
+    ) -> impl Iterator<Item = T> {
+        let pieces = std::iter::from_fn(move || {
+            let (slots, mut last) = (self.slots.read(), None);
+            let rows = slots.after(after).take(ROWS_AT_ONCE);
+            let rows = rows.inspect(|(database, _)| last = Some(*database));
+            let piece = Vec::from_iter(rows.filter_map(|(id, state)| describe(id, state)));
+            after = Some(last?);
+            Some(piece)
+        });
+        pieces.flatten()
     }
 
     fn open_lock(&self, database: LocalId) -> &Mutex<()> {
@@ -332,8 +295,7 @@ impl Databases {
             return Err(DatabasesError::Replacing { database });
         }
         let asleep = self.asleep(database);
-        let proposed = asleep.as_ref().map(|asleep| asleep.proposed.clone());
-        let proposed = proposed.unwrap_or_default();
+        let proposed = HighestProposed::new(asleep.map_or(Seq::ZERO, |it| it.proposed));
         let handle = self.open_files(database, proposed).await?;
         if let Some(asleep) = asleep {
             self.check_reached(&handle, asleep.durable, asleep.was_open);
@@ -369,7 +331,7 @@ impl Databases {
             handle.mark_deleted();
             return Err(DatabasesError::Gone { database });
         }
-        slots.insert(database, DatabaseState::Open(Arc::clone(&handle)));
+        slots.set_open(Arc::clone(&handle));
         Ok(handle)
     }
 
@@ -406,10 +368,7 @@ impl Databases {
     }
 
     fn asleep(&self, database: LocalId) -> Option<Asleep> {
-        match self.slots.read().get(&database)? {
-            DatabaseState::Asleep(asleep) => Some(asleep.clone()),
-            DatabaseState::Open(_) => None,
-        }
+        self.slots.read().asleep(database)
     }
 
     /// Keeps a deleted database from being opened again.
@@ -435,10 +394,7 @@ impl Databases {
             drop(open_lock.lock().await);
         }
         let slots = std::mem::take(&mut *self.slots.write());
-        let open = slots
-            .iter()
-            .filter(|it| matches!(it.1, DatabaseState::Open(_)));
-        let open: Vec<_> = open.map(|(id, _)| self.directory(*id)).collect();
+        let open = Vec::from_iter(slots.handles().map(|it| self.directory(it.id())));
         drop(slots);
         let removed = poll_until(limit, || self.removing.lock().is_empty());
         let closed = poll_until(limit, || !open.iter().any(is_open));

@@ -27,6 +27,7 @@ use tidemark_protocol::{Failure, LocalId};
 use tokio::task::JoinHandle;
 
 use super::error::{DatabasesError, io_error};
+use super::install::INCOMING;
 use super::{DatabaseState, Databases, READERS_TIMEOUT};
 
 /// The fewest request ids of recent writes that a deletion saves for retries. Their age is ignored, as the clock may jump.
@@ -40,11 +41,14 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The extension of the directory that marks a deletion.
 const DELETED: &str = "deleted";
 
-/// Finishes the removals that an earlier process began. Returns their databases.
+/// Finishes the removals that an earlier process began, and returns their databases. Also removes the copies that it had not
+/// put in place.
 pub(super) fn finish_removals(root: &DiskPath) -> Result<HashSet<LocalId>, DatabasesError> {
     let mut removed = HashSet::new();
-    for deleted in root.list().map_err(io_error("list", root))? {
-        if deleted.extension().is_none_or(|it| it != DELETED) {
+    let listed = root.list_extensions(&[DELETED, INCOMING]);
+    for deleted in listed.map_err(io_error("list", root))? {
+        if deleted.extension().is_some_and(|it| it == INCOMING) {
+            remove_directory(&deleted)?;
             continue;
         }
         let directory = deleted.with_extension("");
@@ -108,7 +112,7 @@ impl Databases {
         self.context.feed.announce_deletion(database);
         let is_first = self.removing.lock().insert(database);
         self.mark_gone(database);
-        let slot = self.slots.write().remove(&database);
+        let slot = self.slots.write().remove(database);
         if let Some(DatabaseState::Open(handle)) = slot {
             handle.mark_deleted();
             self.release(handle);
@@ -124,6 +128,13 @@ impl Databases {
             }
             databases.removing.lock().remove(&database);
         })
+    }
+
+    /// Removes the deleted databases from a manifest.
+    pub(crate) fn unlist_gone(&self, manifest: &mut Manifest) {
+        for database in &*self.gone.read() {
+            manifest.positions.remove(database);
+        }
     }
 
     /// Waits some seconds until the files of a deleted database are gone. Returns false at once if it was not deleted.
@@ -210,7 +221,7 @@ impl Databases {
     }
 }
 
-fn remove_directory(path: &DiskPath) -> Result<(), DatabasesError> {
+pub(super) fn remove_directory(path: &DiskPath) -> Result<(), DatabasesError> {
     if_exists(path.remove_dir_all()).map_err(io_error("remove", path))?;
     Ok(())
 }

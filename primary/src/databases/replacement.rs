@@ -112,7 +112,7 @@ impl Databases {
                 return Err(DatabasesError::Gone { database });
             }
             self.replacing.write().insert(database);
-            self.slots.write().remove(&database)
+            self.slots.write().remove(database)
         };
         let replaced = self.replace_closed(database, old, copy).await;
         let _open_lock = self.open_lock(database).lock().await;
@@ -140,7 +140,9 @@ impl Databases {
                 old.mark_replaced().await;
                 (Some(old.watch_newest()), None, old.proposed.clone())
             }
-            Some(DatabaseState::Asleep(old)) => (None, Some(old.durable), old.proposed),
+            Some(DatabaseState::Asleep(old)) => {
+                (None, Some(old.durable), HighestProposed::new(old.proposed))
+            }
             None => (None, None, HighestProposed::default()),
         };
         let waited = READERS_TIMEOUT;

@@ -6,6 +6,7 @@ use tidemark_engine::Database;
 use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position};
 use tidemark_replication::scrub::{Scrub, ScrubbedCopies};
+use tokio::time::Instant;
 
 use super::Databases;
 use crate::config::PrimaryConfig;
@@ -36,7 +37,7 @@ impl ScrubbedCopies for VoterCopies {
     type Open = Arc<Database>;
 
     fn list(&self) -> Vec<LocalId> {
-        self.0.slots.read().keys().copied().collect()
+        self.0.walk(None, |database, _| Some(database)).collect()
     }
 
     fn asleep(&self, database: LocalId) -> Option<(DiskPath, Position)> {
@@ -53,5 +54,10 @@ impl ScrubbedCopies for VoterCopies {
             .damage()
             .is_none()
             .then(|| Arc::clone(handle.database()))
+    }
+
+    fn report_oldest(&self, checked: Instant) {
+        let seconds = i64::try_from(checked.elapsed().as_secs()).unwrap_or(i64::MAX);
+        self.0.context.metrics.audit_age_seconds.set(seconds);
     }
 }

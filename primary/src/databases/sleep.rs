@@ -1,18 +1,23 @@
 //! Closes idle databases to free memory and file handles. A closed (*asleep*) database reopens on its next use.
 //!
-//! One task scans all databases every [`SCAN_EVERY`], or sooner while memory is short.
+//! One task scans the open databases every [`SCAN_EVERY`], or sooner while memory is short. If their pool is full, it closes the least
+//! recently used. What it does with one that was not used for `idle_wait` depends on how many databases the voter has:
+//!
+//! - With few, it closes the database, which is then whole in its `main.db`.
+//! - With many, each has its turn less often than any timer allows, and opening it would cost several reads. So it stays open, and gives
+//!   up its connections. It closes only if it is large or holds much memory for request ids, or if no request has used it.
 //!
 //! A database is closed only if its handle is unused, its writer is idle, and all its commits are in [its files](super::durability). This is
 //! checked under the write lock of the map of databases, so no request can arrive meanwhile.
 //!
 //! Closing discards the uncommitted writes of disconnected clients. If Raft commits such a write later, the database reopens and
-//! applies it as a follower would. [`HighestProposed`] is preserved while the database is closed.
+//! applies it as a follower would. The highest proposed sequence number is preserved while the database is closed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tidemark_engine::{IdleRule, close_idle_connections, is_open};
+use tidemark_engine::{IdleRule, SMALL_BYTES_MAX, close_idle_connections, is_open};
 use tidemark_host::budget::{Budget, Excess, Holder, Reservation, Scan};
 use tidemark_host::poll_until;
 use tidemark_protocol::{LocalId, Position};
@@ -21,7 +26,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::error::DatabasesError;
-use super::{Asleep, CLOSE_POLL_INTERVAL, DatabaseState, Databases, READERS_TIMEOUT};
+use super::{Asleep, CLOSE_POLL_INTERVAL, Databases, READERS_TIMEOUT};
 use crate::pipeline::DatabaseHandle;
 
 /// The time between two scans for idle databases.
@@ -30,6 +35,10 @@ const SCAN_EVERY: Duration = Duration::from_secs(1);
 const IDLE_CHECKS: u32 = 5;
 /// How many databases close at once. Each may sync two files.
 const CLOSING_MAX: usize = 8;
+/// Each multiple of this many open databases adds a scan between two that look at them all, unless some must close for room.
+const DATABASES_PER_SCAN: usize = 4096;
+/// The time of the last use of a database that only background work has opened.
+pub(super) const NEVER_USED: u64 = 0;
 
 impl Databases {
     /// Until `stop`, closes the databases that were not used for `idle_wait`. It also closes the least recently used ones
@@ -42,17 +51,34 @@ impl Databases {
         let rule = config.idle_rule(SCAN_EVERY);
         let mut scan = interval(SCAN_EVERY);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut skipped = 0;
         loop {
-            tokio::select! {
-                _ = scan.tick() => self.all().iter().for_each(|handle| handle.flush_if_idle()),
-                () = self.budget().shortage() => {}
+            let is_tick = tokio::select! {
+                _ = scan.tick() => true,
+                () = self.budget().shortage() => false,
                 () = stop.cancelled() => return,
+            };
+            let (scan, count) = (
+                self.budget().begin_scan(),
+                self.slots.read().handles().len(),
+            );
+            let gauge = &self.context.metrics.open_databases;
+            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+            if is_tick && self.budget().dirty_page_bytes.used() > 0 {
+                self.all().iter().for_each(|handle| handle.flush_if_idle());
             }
-            let scan = self.budget().begin_scan();
             if scan.connections > Excess(0) {
                 self.close_connections(scan).await;
             }
-            self.put_all_to_sleep(self.pick_idle(&rule, scan)).await;
+            let has_room = scan.databases == Excess(0) && count <= rule.open_max;
+            if has_room && skipped < count / DATABASES_PER_SCAN {
+                skipped += 1;
+                continue;
+            }
+            skipped = 0;
+            let (idle, connected) = self.pick_idle(&rule, scan);
+            self.put_all_to_sleep(idle).await;
+            self.disconnect(connected).await;
         }
     }
 
@@ -111,20 +137,40 @@ impl Databases {
         database != LocalId::CATALOGUE && !self.context.open.has(database)
     }
 
-    /// Returns the databases that a scan closes.
-    fn pick_idle(&self, rule: &IdleRule, scan: Scan) -> Vec<LocalId> {
-        let open: Vec<_> = self
-            .all()
-            .into_iter()
-            .map(|handle| (handle.used_at(), handle.id()))
-            .filter(|(_, id)| self.may_sleep(*id))
-            .collect();
-        let count = i64::try_from(open.len() + 1).unwrap_or(i64::MAX);
-        self.context.metrics.open_databases.set(count);
+    /// Returns the databases that a scan closes, and the idle ones that have connections.
+    fn pick_idle(&self, rule: &IdleRule, scan: Scan) -> (Vec<LocalId>, Vec<LocalId>) {
+        let (are_many, mut open, mut connected) = (self.are_many(), Vec::new(), Vec::new());
+        for handle in self.all().into_iter().filter(|it| self.may_sleep(it.id())) {
+            let used_at = handle.used_at();
+            let stays = are_many && used_at != NEVER_USED && {
+                let is_idle = rule.is_idle(scan.number, used_at);
+                if is_idle && handle.database().has_connections() {
+                    connected.push(handle.id());
+                }
+                let is_large = || handle.database().file_size() > SMALL_BYTES_MAX;
+                !is_idle || !(is_large() || handle.has_many_requests())
+            };
+            open.push((used_at, stays, handle.id()));
+        }
         // Skip databases in use: an export or import may outlast `idle_wait`, and each scan would wait for a useless checkpoint.
         let idle = rule.pick(scan.number, open, scan.databases);
-        idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)))
-            .collect()
+        let idle = idle.filter(|id| self.peek(*id).is_some_and(|handle| is_unused(&handle)));
+        (idle.collect(), connected)
+    }
+
+    async fn disconnect(&self, databases: Vec<LocalId>) {
+        let handles = Vec::from_iter(databases.into_iter().filter_map(|id| self.peek(id)));
+        if handles.is_empty() {
+            return;
+        }
+        let close = move || {
+            for handle in handles {
+                handle.database().close_idle_readers();
+                handle.disconnect();
+            }
+        };
+        // Ignore the error, which only means that the node is shutting down.
+        drop(self.on_thread(close).await);
     }
 
     /// Closes the files of a database unless it is in use. Returns whether they are closed.
@@ -136,7 +182,10 @@ impl Databases {
         if handle.is_damaged() || handle.database().position().is_none() {
             return Ok(false);
         }
-        let durable = handle.persist_with(self.short_wal(database)).await?;
+        let durable = match handle.unchanged_position().filter(|_| self.are_many()) {
+            Some(position) => position,
+            None => handle.persist_with(self.short_wal(database)).await?,
+        };
         // The writer may need a moment to become idle after `persist`. If it has more work, the next scan tries again.
         for _ in 0..IDLE_CHECKS {
             if handle.is_at_rest() {
@@ -163,8 +212,7 @@ impl Databases {
         durable: Position,
     ) -> Option<Arc<DatabaseHandle>> {
         let mut slots = self.slots.write();
-        let here = slots.get_mut(&handle.id())?;
-        let same = matches!(here, DatabaseState::Open(open) if Arc::ptr_eq(open, &handle));
+        let same = Arc::ptr_eq(slots.handle(handle.id())?, &handle);
         // Check for requests that outlived their clients. They would keep the files open, and the state machine would have to wait to
         // reopen them.
         let unused =
@@ -174,11 +222,13 @@ impl Databases {
                 .newest()
                 .is_none_or(|newest| durable.reached(&newest));
         (same && unused && settled).then(|| {
-            *here = DatabaseState::Asleep(Asleep {
+            let row = Asleep {
                 durable,
                 was_open: true,
-                proposed: handle.proposed.clone(),
-            });
+                is_fetched: false,
+                proposed: handle.proposed.get(),
+            };
+            slots.set_asleep(handle.id(), row);
             handle
         })
     }

@@ -150,7 +150,7 @@ async fn short_wal_that_is_ahead_of_the_manifest_gets_a_checkpoint() {
     handle.persist_with(ShortWal::SyncLater).await.unwrap();
     let files = databases.directory(id);
     for (in_manifest, keeps_wal) in [(newest, true), (older, false)] {
-        drop((handle, databases.slots.write().remove(&id)));
+        drop((handle, databases.slots.write().remove(id)));
         assert!(poll_until(DEADLINE, || !is_open(&files)).await);
         databases.register(id, in_manifest);
         handle = databases.handle(id).await.unwrap();

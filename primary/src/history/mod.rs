@@ -144,15 +144,15 @@ impl Databases for PastStates {
     }
 
     fn positions(&self) -> Vec<(LocalId, Position)> {
-        let (open, asleep) = self.databases.open_and_closed();
-        let open = open
-            .iter()
-            .filter_map(|handle| Some((handle.id(), handle.database().position()?)));
-        open.chain(asleep).collect()
+        let all = self.databases.walk(None, |database, state| {
+            let position = state.map_or_else(Some, |open| open.database().position());
+            Some((database, position?))
+        });
+        all.collect()
     }
 
     async fn wake(&self, database: LocalId) -> Option<Arc<dyn OpenDatabase>> {
-        Some(self.databases.wake(database).await?)
+        Some(self.databases.visit(database).await?)
     }
 
     async fn jurisdiction(&self, database: LocalId) -> Result<Option<String>, Failure> {
@@ -212,8 +212,10 @@ impl Databases for PastStates {
     }
 
     fn has_damaged_copy(&self) -> bool {
-        let (open, _) = self.databases.open_and_closed();
-        open.iter().any(|handle| handle.is_damaged())
+        self.databases
+            .all()
+            .iter()
+            .any(|handle| handle.is_damaged())
     }
 
     async fn cell(&self) -> Option<CellId> {

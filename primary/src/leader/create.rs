@@ -184,7 +184,8 @@ impl<'a> Leader<'a> {
             attributes: Attributes {
                 reads: create.attributes.reads.and_then(Reads::unless_default),
                 ..create.attributes
-            },
+            }
+            .into(),
         };
         self.check_name_is_no_uuid(entry.final_name()).await?;
         let region = self.membership.region_of_leader();

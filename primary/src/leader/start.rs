@@ -6,6 +6,7 @@
 //!    has rejoined. A trial recovery (a rehearsal) becomes a cluster of its own instead.
 //! 4. It removes the files of databases that were deleted while it was down.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
@@ -59,6 +60,9 @@ impl LeaderResources {
 
 impl Leader<'_> {
     async fn prepare(&self) -> Result<(), PrimaryError> {
+        let databases = Arc::clone(&self.databases);
+        let on_disk = self.context.on_sql_thread(move || databases.on_disk());
+        let on_disk = on_disk.await.map_err(PrimaryError::catalogue)??;
         let handles = self.databases.all();
         let drained = join_all(handles.iter().map(|handle| handle.wait_drained())).await;
         if drained.contains(&false) {
@@ -90,7 +94,8 @@ impl Leader<'_> {
             return Err(PrimaryError::Catalogue(reason));
         }
         self.record_restore().await?;
-        self.catalogue.remove_leftovers().await
+        self.catalogue.remove_leftovers(on_disk);
+        Ok(())
     }
 
     async fn write_first_catalogue(&self) -> Result<(), PrimaryError> {
@@ -123,7 +128,7 @@ impl Leader<'_> {
         if let Some(old) = read_epoch_ends(&ends)? {
             let next = self.context.feed.newest(LocalId::CATALOGUE);
             let next = next.ok_or_else(|| PrimaryError::catalogue("its position is not known"))?;
-            self.commit_to_catalogue(record_ends(old, next.epoch))
+            self.commit_to_catalogue(record_ends(&old, next.epoch))
                 .await?;
             ends.remove_file().map_err(PrimaryError::Restored)?;
         }

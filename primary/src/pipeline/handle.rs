@@ -611,6 +611,22 @@ impl DatabaseHandle {
         }
     }
 
+    /// Whether the request table takes memory that other databases may need.
+    pub(crate) fn has_many_requests(&self) -> bool {
+        self.requests.try_lock().is_none_or(|it| it.is_large())
+    }
+
+    /// Returns the position if the files are as they were opened, and need nothing before they close.
+    pub(crate) fn unchanged_position(&self) -> Option<Position> {
+        let is_unchanged = self.newest().is_none()
+            && self.is_at_rest()
+            && self.requests.try_lock()?.unsaved().is_none();
+        self.opened_as_expected
+            .get()
+            .copied()
+            .filter(|_| is_unchanged)
+    }
+
     /// Lets the writer close its connection until it is needed again.
     pub(crate) fn disconnect(&self) {
         self.post(|writer| writer.owner.disconnect());

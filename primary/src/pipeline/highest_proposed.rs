@@ -13,6 +13,10 @@ use tidemark_protocol::Seq;
 pub(crate) struct HighestProposed(Arc<AtomicU64>);
 
 impl HighestProposed {
+    pub(crate) fn new(seq: Seq) -> Self {
+        Self(Arc::new(AtomicU64::new(seq.0)))
+    }
+
     pub(crate) fn get(&self) -> Seq {
         Seq(self.0.load(Ordering::Acquire))
     }

@@ -150,30 +150,42 @@ impl Lists for Primary {
             self.catalogue.require()?,
             self.membership.region_of_leader(),
         );
-        let part = list.name.as_deref().unwrap_or_default();
-        let wanted = || catalogue.finished().filter(|it| it.name.contains(part));
-        let skip = usize::try_from(list.offset).unwrap_or(usize::MAX);
-        let take = usize::try_from(list.limit).unwrap_or(usize::MAX);
-        let page = wanted().skip(skip).take(take);
-        let databases = page.map(|entry| describe(&catalogue, entry, region.clone()));
+        let (page, total) = catalogue.page(&list);
+        let databases = page
+            .iter()
+            .map(|entry| describe(&catalogue, entry, region.clone()));
         Ok(DatabaseList {
             databases: databases.collect(),
-            total: wanted().count() as u64,
+            total,
         })
     }
 
     async fn status(&self) -> NodeStatus {
+        let all = self.statuses(None, usize::MAX).await.into_iter();
+        NodeStatus {
+            databases: all.map(|(_, status)| status).collect(),
+            ..self.summary().await
+        }
+    }
+
+    async fn statuses(
+        &self,
+        after: Option<LocalId>,
+        limit: usize,
+    ) -> Vec<(LocalId, DatabaseStatus)> {
         let catalogue = self.catalogue.get();
-        let (handles, asleep) = self.databases.open_and_closed();
-        let open = handles.into_iter().map(|handle| {
-            let position = handle.database().position();
-            let position = position.unwrap_or_else(|| handle.durable());
-            (handle.id(), position, handle.damage())
+        let all = self.databases.walk(after, |id, state| match state {
+            Ok(handle) => {
+                let position = handle.database().position();
+                Some((
+                    id,
+                    position.unwrap_or_else(|| handle.durable()),
+                    handle.damage(),
+                ))
+            }
+            Err(position) => Some((id, position, None)),
         });
-        let asleep = asleep
-            .into_iter()
-            .map(|(id, position)| (id, position, None));
-        let databases = open.chain(asleep).filter_map(|(id, position, damaged)| {
+        let listed = all.filter_map(|(id, position, damaged)| {
             let (uuid, name) = match catalogue.as_ref().and_then(|known| known.get(id)) {
                 Some(entry) => entry
                     .is_visible()
@@ -184,17 +196,15 @@ impl Lists for Primary {
                 }
                 None => (id.uuid_if_first(), String::new()),
             };
-            Some(DatabaseStatus {
+            let status = DatabaseStatus {
                 uuid,
                 name,
                 position,
                 damaged,
-            })
+            };
+            Some((id, status))
         });
-        NodeStatus {
-            databases: databases.collect(),
-            ..self.summary().await
-        }
+        listed.take(limit).collect()
     }
 
     async fn commits(&self, counted: CommitScope<'_>) -> u64 {

@@ -78,9 +78,8 @@ async fn catalogue_that_numbered_no_changes_numbers_them_from_the_next_leader_on
 
     let names = async |primary: &tidemark_primary::Primary| {
         let all = ListDatabases {
-            name: None,
-            offset: 0,
             limit: 100,
+            ..ListDatabases::default()
         };
         let listed = primary.databases(all).await.unwrap().databases;
         listed.into_iter().map(|one| one.name).collect::<Vec<_>>()

@@ -168,3 +168,49 @@ async fn older_files_put_in_place_of_a_closed_database_are_refused() {
     assert!(std::fs::read(files.join("main.db")).unwrap() == older);
     primary.stop().await;
 }
+
+/// With many databases, each has its turn less often than the timer allows.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_idle_databases_stay_open_while_there_is_room_and_are_listed_in_pages() {
+    const ROOM: usize = 60;
+    let directory = TempDir::new().unwrap();
+    let primary = sleepy_with(directory.path(), |it| it.databases.open_max = ROOM).await;
+    let mut databases = Vec::new();
+    for n in 0..110 {
+        databases.push(create(&primary, &format!("tenant-{n}")).await);
+    }
+    for db in &databases {
+        let sql = "CREATE TABLE t(n); INSERT INTO t VALUES (1)";
+        run(&primary, request(*db, sql, &[])).await.unwrap();
+    }
+    let is_open = |db: &&DatabaseId| tidemark_engine::is_open(&files(directory.path(), **db));
+    let open = || databases.iter().filter(is_open).count();
+    eventually("the surplus is closed", async || {
+        (open() <= ROOM).then_some(())
+    })
+    .await;
+
+    // This one holds memory that others may need, so the timer closes it. By then the others have been idle for longer.
+    let kept = *databases.iter().find(is_open).unwrap();
+    let large = "INSERT INTO t VALUES (2) RETURNING hex(zeroblob(4000))";
+    for id in 1..=20 {
+        run(&primary, named(id, request(kept, large, &[])))
+            .await
+            .unwrap();
+    }
+    closed(&files(directory.path(), kept)).await;
+    assert_eq!(open(), ROOM - 1);
+
+    let (mut listed, mut after) = (Vec::new(), None);
+    while let page @ [.., (last, _)] = &primary.statuses(after, 7).await[..] {
+        after = Some(*last);
+        listed.extend(page.iter().map(|(_, status)| status.uuid));
+    }
+    databases.sort_unstable();
+    assert_eq!(listed, [&[DatabaseId::CATALOGUE], &databases[..]].concat());
+    for db in databases.into_iter().filter(|db| *db != kept) {
+        let read = run(&primary, request(db, COUNT, &[])).await.unwrap();
+        assert_eq!(rows(&read), json!([[1, 1]]));
+    }
+    primary.stop().await;
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::DatabaseStatus;
 use super::{
     Call, DatabaseInfo, DatabaseList, DeletedDatabase, Execute, Executed, FirstAnswer,
     ListDatabases, NodeStatus, Operation, OperationResult, RefusedSource, ReplicaStatus,
@@ -81,6 +82,20 @@ pub trait Lists: Send + Sync {
 
     /// Returns the status of this node. It visits every database.
     async fn status(&self) -> NodeStatus;
+
+    /// Returns the status of up to `limit` databases after `after`, in a fixed order. Each comes with its place in that order.
+    async fn statuses(
+        &self,
+        after: Option<LocalId>,
+        limit: usize,
+    ) -> Vec<(LocalId, DatabaseStatus)> {
+        let all = self.status().await.databases.into_iter();
+        let all = all.map(|status| (LocalId::first(status.uuid), status));
+        let mut later = Vec::from_iter(all.filter(|(place, _)| Some(*place) > after));
+        later.sort_unstable_by_key(|(place, _)| *place);
+        later.truncate(limit);
+        later
+    }
 
     /// Returns the total transaction count of the selected databases. Voters and replicas keep a running total.
     async fn commits(&self, counted: CommitScope<'_>) -> u64 {

@@ -5,14 +5,15 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::SinkExt;
 use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading};
-use tidemark_engine::{Control, Database, Opened, Options, Rebuild};
+use tidemark_engine::{Database, Opened, Options, Rebuild};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PageNo, Position};
 use tidemark_replication::stream::{Pages, ReplicaMessage, SourceMessage};
+use tidemark_replication::{read_catalogue, read_whole_catalogue};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::decoder::Decoder;
@@ -172,24 +173,17 @@ fn read(
     }
     file.install()?;
     let Opened { database, owner } = Database::open(directory, CATALOGUE, options)?;
-    let with = |mut reader: CatalogueReader| -> Result<_, AnyError> {
-        let control = Control::until(Instant::now() + FETCH_TIMEOUT);
-        database.read(&reader.statements(), &control, &mut reader)?;
-        Ok(reader.finish()?)
-    };
-    let probed = with(CatalogueReader::default()).and_then(|whole| {
-        let CatalogueReading::Whole(catalogue) = whole else {
-            unreachable!("the whole catalogue was asked for");
-        };
+    let changes = |since| read_catalogue(&database, CatalogueReader::since(since));
+    let probed = read_whole_catalogue(&database).and_then(|(_, catalogue)| {
         let since = since.filter(|_| catalogue.changes().is_some());
         Ok(SourceCatalogue {
             catalogue,
             position: fetched.position,
-            changes: since.map(CatalogueReader::since).map(with).transpose()?,
+            changes: since.map(changes).transpose()?.map(|(_, read)| read),
             continues: fetched.continues,
         })
     });
     drop(database);
     owner.close();
-    probed
+    Ok(probed?)
 }

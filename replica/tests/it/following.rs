@@ -130,6 +130,7 @@ async fn created_database_appears_and_deleted_one_goes_with_its_files() {
         name: None,
         offset: 0,
         limit: 1,
+        ..ListDatabases::default()
     };
     let list = world.node().databases(list).await.unwrap();
     assert_eq!((list.total, list.databases.len()), (2, 1));

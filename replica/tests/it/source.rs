@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
+use tidemark_catalogue::first_schema;
 use tidemark_catalogue::settings::{BOOKMARK_KEY, PRIMARY_REGION};
-use tidemark_catalogue::{CatalogueReader, first_schema};
 use tidemark_engine::{
     CheckpointMode, Control, Database, Opened, Options, Owner, Stamp, page_hash,
 };
@@ -303,7 +303,7 @@ impl Source {
             after: Seq::ZERO,
         };
         let control = Control::until(Instant::now() + Duration::from_secs(10));
-        let mut sink = CatalogueReader::default();
+        let mut sink = tidemark_protocol::render::RowCollector::default();
         let transaction = origin
             .owner
             .execute(&[statement], &stamp, &control, &mut sink)

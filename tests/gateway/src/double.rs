@@ -332,7 +332,9 @@ impl Lists for Double {
             state
                 .databases
                 .iter()
-                .filter(|info| info.name.contains(&wanted))
+                .filter(|info| {
+                    info.name.contains(&wanted) && Some(&info.name) > list.after.as_ref()
+                })
                 .cloned()
                 .collect()
         });
@@ -347,12 +349,13 @@ impl Lists for Double {
     }
 
     async fn status(&self) -> NodeStatus {
-        let databases = vec![DatabaseStatus {
-            uuid: KNOWN.parse().unwrap(),
-            name: KNOWN_NAME.to_owned(),
+        let status = |info: &DatabaseInfo| DatabaseStatus {
+            uuid: info.uuid,
+            name: info.name.clone(),
             position: bookmark().claimed(),
             damaged: None,
-        }];
+        };
+        let databases = self.with(|state| state.databases.iter().map(status).collect());
         NodeStatus {
             databases,
             ..self.summary().await

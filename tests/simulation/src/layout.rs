@@ -43,6 +43,8 @@ pub struct Tuning {
     pub recent_bytes_max: usize,
     /// Time after which an idle database closes its files.
     pub idle_wait: Duration,
+    /// The most idle databases that stay open.
+    pub open_max: usize,
     /// Longest flush of a healthy disk.
     pub flush_max: Duration,
     /// Longest wait of a job for a thread.
@@ -152,6 +154,7 @@ impl Tuning {
             log_bytes_kept: one_of(&[1 << 20, 1 << 30]),
             recent_bytes_max: usize::try_from(one_of(&[64 << 10, 64 << 20])).expect("fits"),
             idle_wait: Duration::from_secs(one_of(&[1, 30])),
+            open_max: if seed % 8 >= 6 { 0 } else { usize::MAX },
             flush_max: Duration::from_micros(one_of(&[0, 2_000, 8_000])),
             pause_max: Duration::from_micros(one_of(&[0, 2_000, 10_000])),
             near_max: Duration::from_millis(one_of(&[5, 10, 40])),

@@ -195,6 +195,7 @@ impl Site {
             checkpoint_every_bytes: self.tuning.persist_every_bytes,
             idle_wait: self.tuning.idle_wait,
             audit_every: 10 * self.tuning.idle_wait,
+            open_databases: self.tuning.open_max,
             watch_bounds: Some(self.watch_bounds(data)),
             log_bounds: Some(LogBounds {
                 segment_bytes: 1 << 20,

@@ -64,6 +64,8 @@ pub struct Options {
     pub forgetful: u32,
     /// Whether leaders are killed or hang, one after another, instead of all other faults.
     pub failovers: bool,
+    /// Whether no idle database may stay open. Without this, that holds for some seeds.
+    pub little_room: bool,
     /// Whether links also break halfway: first alone, while the nodes must serve, and then beside the other faults.
     pub half_broken: bool,
     /// One fault, during which the nodes must serve, instead of all other faults and clients.
@@ -159,6 +161,9 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     if options.model && random.bool() {
         // Only a connection that stays open can remember too much.
         (tuning.idle_wait, tuning.scarce_connection_bytes) = (Duration::from_secs(30), None);
+    }
+    if options.little_room {
+        tuning.open_max = 0;
     }
     let drawn = Duration::from_millis(random.u64(WORK_MS));
     let work = options.work.unwrap_or(drawn);

@@ -38,7 +38,7 @@ pub struct PoweredCell {
     pub cell: Cell,
     // Declared after `cell`, so that the processes are killed before their disks are unmounted.
     disks: Vec<Disk>,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 /// A mounted disk.
@@ -90,8 +90,17 @@ impl PoweredCell {
         Self {
             cell,
             disks,
-            _directory: directory,
+            directory,
         }
+    }
+
+    /// Starts another voter on a disk of its own, which joins through the first.
+    pub fn join(&mut self) {
+        let name = format!("mounts/voter-{}", self.cell.voters.len() + 1);
+        let path = self.directory.path().join(name);
+        std::fs::create_dir_all(&path).expect("make a directory to mount on");
+        self.disks.push(Disk::mount(&path).expect("mount a disk"));
+        self.cell.join(0, None);
     }
 
     /// Cuts a voter's power: kills its process, and discards a random part of its unsynced writes.

@@ -1,4 +1,7 @@
 //! Parses the catalogue's rows into a [`Catalogue`], or into the changes since an earlier read.
+//!
+//! The whole catalogue is read in pieces, so that neither the time of a statement nor the memory for its rows grows with the number of
+//! databases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,9 +10,8 @@ use tidemark_protocol::catalogue::{EpochEnd, Origin};
 use tidemark_protocol::clock::ClockStep;
 use tidemark_protocol::embedded::Generations;
 use tidemark_protocol::placement::{CellEntry, Cells};
-use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::{
-    BookmarkKey, CatalogueEntry, CellId, Incarnation, LocalId, Region, Statement, Value, ValueRef,
+    BookmarkKey, CatalogueEntry, CellId, Incarnation, LocalId, Region, Statement, Value,
 };
 
 use super::{Catalogue, CatalogueChanges, CatalogueError, CellMetadata};
@@ -20,33 +22,34 @@ use crate::settings::{
     BOOKMARK_KEY, CELL, CHANGES, CLOCK_STEP, EMBEDDED, ERASURES, FORMER, FormerIdentity,
     MEMBERS_UPGRADED, ORIGIN, OWN_CELL, PRIMARY_REGION, REGION, REVOKED,
 };
-use crate::sql::{as_number, as_text};
+use crate::sql::{as_number, as_text, integer, statement, text};
 
-const READ_SETTINGS: &str = "SELECT key, value FROM settings";
+/// The most rows of one piece.
+const PIECE_ROWS: u64 = 4096;
+const READ_ENDS: &str =
+    "SELECT key, value FROM settings WHERE key > ? AND key < 'ended0' ORDER BY key LIMIT ?";
 /// Selects all settings except the per-database prefixes. The ranges rely on `0` being the character after `/`.
 const READ_CELL_SETTINGS: &str = "SELECT key, value FROM settings WHERE key < 'attributes/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'attributes0' AND key < 'ended/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'ended0' AND key < 'size_limit/' \
                                  UNION ALL SELECT key, value FROM settings WHERE key >= 'size_limit0'";
 const READ_MEMBERS: &str = "SELECT node, incarnation, url, joined_at, left_at FROM members";
-/// Selects all databases. It uses `*`, because a single-cell cluster lacks the last two columns.
+/// Selects a piece of the databases. It uses `*`, because a single-cell cluster lacks the last two columns.
 const READ_DATABASES: &str = "SELECT (SELECT value FROM settings WHERE key = 'size_limit/' || uuid), \
-                              (SELECT value FROM settings WHERE key = 'attributes/' || uuid), * FROM databases";
+                              (SELECT value FROM settings WHERE key = 'attributes/' || uuid), * FROM databases \
+                              WHERE uuid > ? ORDER BY uuid LIMIT ?";
 const READ_CHANGED: &str = "SELECT changes.uuid, (SELECT value FROM settings WHERE key = 'size_limit/' || changes.uuid), \
                             (SELECT value FROM settings WHERE key = 'attributes/' || changes.uuid), databases.* \
                             FROM changes LEFT JOIN databases ON databases.uuid = changes.uuid \
                             WHERE number > ? ORDER BY number";
 
-/// The sink for [`CatalogueReader::statements`].
+/// Reads the catalogue. By default it reads all of it.
 #[derive(Debug, Default)]
 pub struct CatalogueReader {
     /// The number of the last change that the caller already has. `None`: read everything.
     since: Option<u64>,
-    statement: usize,
-    row: Vec<Value>,
-    settings: Vec<Vec<Value>>,
-    members: Vec<Vec<Value>>,
-    databases: Vec<Vec<Value>>,
+    /// An earlier state, whose unchanged entries are shared instead of being kept twice.
+    replaced: Option<Arc<Catalogue>>,
 }
 
 /// The result of reading the catalogue.
@@ -69,49 +72,68 @@ impl CatalogueReader {
         }
     }
 
-    /// Returns the queries whose rows this reader expects.
-    pub fn statements(&self) -> [Statement; 3] {
-        let (settings, databases, params) = match self.since {
-            None => (READ_SETTINGS, READ_DATABASES, vec![]),
-            Some(since) => {
-                let since = i64::try_from(since).unwrap_or(i64::MAX);
-                (
-                    READ_CELL_SETTINGS,
-                    READ_CHANGED,
-                    vec![Value::Integer(since)],
-                )
-            }
-        };
-        [
-            (settings, vec![]),
-            (READ_MEMBERS, vec![]),
-            (databases, params),
-        ]
-        .map(|(sql, params)| Statement {
-            sql: sql.to_owned(),
-            params,
-        })
+    /// Reads the whole catalogue, for a caller that still has an earlier state of it.
+    pub fn replacing(replaced: Option<Arc<Catalogue>>) -> Self {
+        Self {
+            since: None,
+            replaced,
+        }
     }
 
-    /// Parses the collected rows.
-    pub fn finish(self) -> Result<CatalogueReading, CatalogueError> {
-        let meta = parse_meta(&self.settings, &self.members)?;
-        let Some(since) = self.since else {
-            let entries = self.databases.iter().map(|row| parse_entry(row));
-            let entries = entries.collect::<Result<_, _>>()?;
-            let ends = EpochEnds::of(self.settings.iter().filter_map(|row| parse_epoch_end(row)));
-            return Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, meta)));
-        };
-        let read = self.databases.len() as u64;
-        if meta.changes != since.checked_add(read) {
-            return Ok(CatalogueReading::Lost);
+    /// Reads the catalogue through `query`, which returns the rows of a statement. All statements must see the same state.
+    pub fn read<E: From<CatalogueError>>(
+        self,
+        mut query: impl FnMut(Statement) -> Result<Vec<Vec<Value>>, E>,
+    ) -> Result<CatalogueReading, E> {
+        let settings = query(statement(READ_CELL_SETTINGS, []))?;
+        let meta = parse_meta(&settings, &query(statement(READ_MEMBERS, []))?)?;
+        if let Some(since) = self.since {
+            let rows = query(statement(READ_CHANGED, [integer(since)]))?;
+            if meta.changes != since.checked_add(rows.len() as u64) {
+                return Ok(CatalogueReading::Lost);
+            }
+            let databases = rows.iter().map(|row| parse_change(row));
+            let databases = databases.collect::<Result<_, _>>()?;
+            return Ok(CatalogueReading::Changes(CatalogueChanges {
+                databases,
+                meta,
+            }));
         }
-        let databases = self.databases.iter().map(|row| parse_change(row));
-        let databases = databases.collect::<Result<_, _>>()?;
-        Ok(CatalogueReading::Changes(CatalogueChanges {
-            databases,
-            meta,
-        }))
+        let (mut ends, mut entries) = (Vec::new(), Vec::new());
+        read_in_pieces(&mut query, READ_ENDS, (0, "ended/"), |row| {
+            ends.extend(parse_epoch_end(row));
+            Ok(())
+        })?;
+        read_in_pieces(&mut query, READ_DATABASES, (2, ""), |row| {
+            let entry = parse_entry(row)?;
+            let old = self
+                .replaced
+                .as_ref()
+                .and_then(|it| it.by_id.get(&entry.id));
+            let same = old.filter(|old| ***old == entry);
+            entries.push(same.cloned().unwrap_or_else(|| Arc::new(entry)));
+            Ok(())
+        })?;
+        let ends = EpochEnds::of(ends.into_iter());
+        Ok(CatalogueReading::Whole(Catalogue::new(entries, ends, meta)))
+    }
+}
+
+/// Passes all rows after the key `start` to `each`. The parameters of `sql` are the last key that was read, and the most rows.
+fn read_in_pieces<E: From<CatalogueError>>(
+    query: &mut impl FnMut(Statement) -> Result<Vec<Vec<Value>>, E>,
+    sql: &str,
+    (key_column, start): (usize, &str),
+    mut each: impl FnMut(&[Value]) -> Result<(), CatalogueError>,
+) -> Result<(), E> {
+    let mut after = text(start);
+    loop {
+        let rows = query(statement(sql, [after, integer(PIECE_ROWS)]))?;
+        rows.iter().try_for_each(|row| each(row))?;
+        match rows.last().filter(|_| rows.len() as u64 == PIECE_ROWS) {
+            Some(last) => after = last[key_column].clone(),
+            None => return Ok(()),
+        }
     }
 }
 
@@ -324,37 +346,4 @@ fn parse_change(row: &[Value]) -> Result<(LocalId, Option<Arc<CatalogueEntry>>),
         Some(Arc::new(parse_entry(row)?))
     };
     Ok((id, entry))
-}
-
-impl ResultSink for CatalogueReader {
-    fn begin_statement(&mut self) {
-        self.statement += 1;
-    }
-
-    fn begin_row(&mut self) {
-        self.row.clear();
-    }
-
-    fn cell(&mut self, _index: usize, value: ValueRef<'_>) {
-        self.row.push(value.to_owned());
-    }
-
-    fn end_row(&mut self) -> Result<(), AnswerLimit> {
-        let row = std::mem::take(&mut self.row);
-        match self.statement {
-            1 => &mut self.settings,
-            2 => &mut self.members,
-            _ => &mut self.databases,
-        }
-        .push(row);
-        Ok(())
-    }
-
-    fn reset(&mut self) {
-        let since = self.since;
-        *self = Self {
-            since,
-            ..Self::default()
-        };
-    }
 }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+use tidemark_protocol::Statement;
 use tidemark_protocol::Value;
-use tidemark_protocol::render::ResultSink;
 
 use super::*;
 use crate::settings::{BOOKMARK_KEY, CHANGES, PRIMARY_REGION};
@@ -30,7 +30,7 @@ fn changed(n: u8, name: Option<&str>) -> Vec<Value> {
     std::iter::once(id).chain(rest).collect()
 }
 
-fn read(mut reader: CatalogueReader, changes: u64, databases: Vec<Vec<Value>>) -> CatalogueReading {
+fn read(reader: CatalogueReader, changes: u64, mut databases: Vec<Vec<Value>>) -> CatalogueReading {
     let text = |text: &str| Value::Text(text.to_owned());
     let settings = vec![
         vec![text(BOOKMARK_KEY), Value::Blob(KEY.to_vec())],
@@ -40,17 +40,14 @@ fn read(mut reader: CatalogueReader, changes: u64, databases: Vec<Vec<Value>>) -
         vec![text("revoked/for-ever"), Value::Integer(0)],
         vec![text("of a later version"), Value::Null],
     ];
-    for rows in [settings, vec![], databases] {
-        reader.begin_statement();
-        for row in rows {
-            reader.begin_row();
-            for (index, value) in row.iter().enumerate() {
-                reader.cell(index, value.borrowed());
-            }
-            reader.end_row().unwrap();
-        }
-    }
-    reader.finish().unwrap()
+    let query = |statement: Statement| {
+        Ok::<_, CatalogueError>(match &statement.sql {
+            sql if sql.contains("UNION ALL") => settings.clone(),
+            sql if sql.contains(" databases") => std::mem::take(&mut databases),
+            _ => Vec::new(),
+        })
+    };
+    reader.read(query).unwrap()
 }
 
 fn whole(changes: u64, databases: Vec<Vec<Value>>) -> Catalogue {

@@ -237,12 +237,18 @@ impl Registry<'_> {
     /// Returns a page of the list, and the number of rows on all pages.
     pub async fn list(self, list: &ListDatabases) -> Result<(Vec<Row>, u64), Failure> {
         let part = text(list.name.as_deref().unwrap_or_default());
-        let matches = format!("FROM names WHERE {HOLDS_NAME} AND instr(name, ?)");
+        let matches = format!("FROM names WHERE {HOLDS_NAME} AND instr(name, ?) AND name > ?");
         let page = format!("SELECT {ROW} {matches} ORDER BY name LIMIT ? OFFSET ?");
-        let params = [part.clone(), integer(list.limit), integer(list.offset)];
+        let after = text(list.after.as_deref().unwrap_or_default());
+        let params = [
+            part.clone(),
+            after.clone(),
+            integer(list.limit),
+            integer(list.offset),
+        ];
         let rows = self.all(&page, params).await?;
         let count = format!("SELECT json(count(*)) {matches}");
-        Ok((rows, self.one(&count, [part]).await?.unwrap_or(0)))
+        Ok((rows, self.one(&count, [part, after]).await?.unwrap_or(0)))
     }
 
     /// Returns some names that several databases have. Only the restore of a cell leads to that.

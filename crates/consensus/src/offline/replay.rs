@@ -136,10 +136,14 @@ impl Replay {
                 header.next == at || !header.next.reached(&at)
             });
         }
-        for (database, position) in &manifest.positions {
+        for (database, position) in manifest.positions.iter() {
             self.positions.entry(*database).or_default().push(*position);
         }
-        manifest.positions.clone()
+        manifest
+            .positions
+            .iter()
+            .map(|(id, at)| (*id, *at))
+            .collect()
     }
 
     /// Looks for entries from `first` on that no log has. The manifests account for those before it.

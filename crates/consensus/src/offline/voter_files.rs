@@ -1,13 +1,13 @@
 //! Checks the files of a stopped voter without changing them: the log, `applied` and `chain`. The engine checks the
 //! databases.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 
 use tidemark_engine::Finding;
 use tidemark_host::DiskPath;
 use tidemark_host::data_directory::MANIFEST;
-use tidemark_protocol::{LocalId, NodeId, Position};
+use tidemark_protocol::{CompactMap, LocalId, NodeId, Position};
 
 use super::log_check::{LogReport, check_log};
 use crate::Manifest;
@@ -24,7 +24,7 @@ pub struct VoterFiles {
     /// The other voters of the newest membership in the log, by id: their base URLs.
     pub others: BTreeMap<NodeId, String>,
     /// The position of each database at the last persist. Its files must be at that position or later.
-    pub durable: HashMap<LocalId, Position>,
+    pub durable: CompactMap<LocalId, Position>,
 }
 
 /// Checks all files of the voter `node` in `directory`, except the databases.
@@ -46,7 +46,7 @@ pub fn inspect(directory: &DiskPath, node: NodeId) -> VoterFiles {
         records,
         log_bytes: bytes,
         others,
-        durable: durable.map_or_else(HashMap::default, |stored| stored.positions),
+        durable: durable.map_or_else(CompactMap::default, |stored| stored.positions),
     }
 }
 

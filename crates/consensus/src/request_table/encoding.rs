@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes};
+use tidemark_host::DiskPath;
 use tidemark_protocol::RequestId;
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, get_position, put_position};
 
@@ -22,10 +23,18 @@ pub(super) fn record_bytes(request: &Request) -> usize {
 pub struct EncodedTable(Bytes);
 
 impl EncodedTable {
+    /// The file that [`Self::write_unsynced`] writes.
+    pub const FILE: &str = super::FILE;
+
     /// Returns `None` if the bytes are not a table.
     pub fn check(bytes: Bytes) -> Option<Self> {
         decode(&bytes[..], |_, _| ()).ok()?;
         Some(Self(bytes))
+    }
+
+    /// Writes a whole table into the directory of a database that is not in use yet. The caller syncs it.
+    pub fn write_unsynced(&self, directory: &DiskPath) -> io::Result<()> {
+        directory.join(Self::FILE).write(&self.0)
     }
 
     /// Passes the table's requests to `add`, oldest first.

@@ -223,6 +223,13 @@ impl RequestTable {
         Ok(())
     }
 
+    /// Whether the table has more than a database may always keep.
+    pub fn is_large(&self) -> bool {
+        self.order.len() > COUNT_GUARANTEED
+            || self.answers_bytes > ANSWERS_BYTES_GUARANTEED
+            || !self.spilled.is_empty()
+    }
+
     /// Returns a snapshot if the file lacks a part of the table.
     pub fn unsaved(&self) -> Option<TableSnapshot> {
         (self.saved < self.order.numbers().end).then(|| self.snapshot())

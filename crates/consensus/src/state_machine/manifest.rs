@@ -9,7 +9,6 @@
 //!
 //! The layout is little-endian: magic, index, count, then uuid, epoch, seq and checksum of each database, then a CRC-32.
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
 use tidemark_host::{DiskPath, if_exists};
 use tidemark_protocol::transaction::{get_position, put_position};
-use tidemark_protocol::{LocalId, Position};
+use tidemark_protocol::{CompactMap, LocalId, Position};
 
 use crate::LogIndex;
 
@@ -33,7 +32,7 @@ pub struct Manifest {
     /// The index of the last entry that the manifest covers. `None` if there is no log yet.
     pub index: Option<LogIndex>,
     /// The position after the last applied transaction, for each database that has one.
-    pub positions: HashMap<LocalId, Position>,
+    pub positions: CompactMap<LocalId, Position>,
 }
 
 /// The bytes are not a manifest.
@@ -117,7 +116,7 @@ impl Manifest {
         // Store the index plus one, so that 0 means `None`.
         to.put_u64_le(index.map_or(0, |LogIndex(index)| index + 1));
         to.put_u32_le(u32::try_from(positions.len()).expect("fewer databases than that"));
-        for (database, position) in positions {
+        for (database, position) in positions.iter() {
             to.put_slice(&database.to_bytes());
             put_position(&mut to, position);
         }

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::{Stream, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
-use tidemark_protocol::node::{NodeStatus, RefusedSource};
+use tidemark_protocol::d1::{ENVELOPE_HEAD, ENVELOPE_TAIL, invalid_property};
+use tidemark_protocol::node::{DatabaseStatus, NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{DatabaseId, Failure, Reads, Region, Right};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Reads, Region, Right};
 use tokio::time::timeout;
 
 use super::map::put_neighbours_first;
@@ -21,6 +25,8 @@ use crate::call::{Call, Reply};
 
 /// How long a node tries to catch up with a database's settings. `db edit` waits a little longer for each answer.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(8);
+/// The most databases on one page of the status.
+const PAGE_MAX: usize = 10_000;
 
 /// Adds fields to [`NodeStatus`]. Adding them there would break client code that lists all of its fields.
 #[derive(Serialize)]
@@ -39,6 +45,16 @@ struct Status {
     /// This node may still go through earlier values of that setting.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     lags: bool,
+    /// The value of `after` for the next page. It is absent on the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<LocalId>,
+}
+
+/// The values are kept as text, so that an invalid one gets our own error message.
+#[derive(Deserialize)]
+struct PageQuery {
+    limit: Option<String>,
+    after: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -65,21 +81,78 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
         (applied, lags) = applied_reads(gateway, caller, &query).await?;
         reads = Some(applied);
     }
-    let status = async {
-        Ok(match reads {
-            Some(_) => gateway.health.summary().await,
-            None => caller.status().await,
-        })
+    let (limit, after) = read_page(call)?;
+    let wanted = if reads.is_some() {
+        0
+    } else {
+        limit.unwrap_or(PAGE_MAX)
     };
-    let status = Status {
-        status: options.within_deadline(status).await?,
+    let status = async {
+        // One more shows whether there is a next page.
+        let page = caller.statuses(after, wanted + wanted.min(1)).await;
+        Ok((gateway.health.summary().await, page))
+    };
+    let (mut status, mut page) = options.within_deadline(status).await?;
+    let is_last = page.len() <= wanted;
+    page.truncate(wanted);
+    let next = page.last().filter(|_| !is_last).map(|(place, _)| *place);
+    status.databases = page.into_iter().map(|(_, status)| status).collect();
+    let mut status = Status {
+        status,
         refused: gateway.health.refused(),
         cell_id: gateway.directory.cells().map(|cells| cells.own),
         parent: gateway.health.parent(),
         reads,
         lags,
+        next,
     };
-    Ok(envelope::success(&status, None))
+    let Some(after) = status.next.take_if(|_| limit.is_none()) else {
+        return Ok(envelope::success(&status, None));
+    };
+    let later = async { Ok(caller.later_statuses(after).await) };
+    Ok(with_all(status, options.within_deadline(later).await?))
+}
+
+fn read_page(call: Call<'_>) -> Result<(Option<usize>, Option<LocalId>), Failure> {
+    let PageQuery { limit, after } = call.parameters()?;
+    let limit = limit.map(|text| {
+        let reason = || format!("'{text}' is not a number from 0 to {PAGE_MAX}");
+        let limit = text.parse().ok().filter(|limit| *limit <= PAGE_MAX);
+        limit.ok_or_else(|| invalid_property("limit", reason()))
+    });
+    let after = after.map(|text| {
+        let reason = |_| format!("'{text}' is not the `next` of an earlier page");
+        text.parse()
+            .map_err(|error| invalid_property("after", reason(error)))
+    });
+    Ok((limit.transpose()?, after.transpose()?))
+}
+
+/// Answers with a status whose list of databases goes on with the `later` ones.
+fn with_all(
+    mut status: Status,
+    later: impl Stream<Item = Vec<DatabaseStatus>> + Send + 'static,
+) -> Response {
+    const PLAIN: &str = "the status is plain data";
+    let first = std::mem::take(&mut status.status.databases);
+    let mut others = serde_json::to_value(status).expect(PLAIN);
+    others.as_object_mut().expect(PLAIN).remove("databases");
+    let mut head = [ENVELOPE_HEAD, br#"{"databases":"#].concat();
+    serde_json::to_writer(&mut head, &first).expect(PLAIN);
+    head.pop();
+    let later = later.map(|piece| {
+        let mut json = Vec::new();
+        for database in piece {
+            json.push(b',');
+            serde_json::to_writer(&mut json, &database).expect(PLAIN);
+        }
+        json
+    });
+    let tail = [b"],", &others.to_string().as_bytes()[1..], ENVELOPE_TAIL].concat();
+    let all = stream::iter([head])
+        .chain(later)
+        .chain(stream::iter([tail]));
+    envelope::json(StatusCode::OK, Body::from_stream(all.map(Ok::<_, !>)))
 }
 
 /// Returns the setting `reads` that this node applies to a database from now on, and whether the node lags. `None` means that it

@@ -76,13 +76,17 @@ impl Journal {
         })
     }
 
-    /// Starts the journal of an empty database. A journal that a power loss has emptied means the same.
-    pub(crate) fn create_unsynced(directory: &DiskPath, id: LocalId) -> Result<(), EngineError> {
+    /// Starts the journal of a new directory. A journal that a power loss has emptied means that the database is empty.
+    pub(crate) fn create_unsynced(
+        directory: &DiskPath,
+        id: LocalId,
+        position: Position,
+    ) -> Result<(), EngineError> {
         let (new, path) = (
             directory.join(format!("{POSITIONS}.new")),
             directory.join(POSITIONS),
         );
-        let written = new.write(encode(id, &crate::files::genesis::position()));
+        let written = new.write(encode(id, &position));
         written
             .and_then(|()| new.rename(&path))
             .map_err(at("create", &path))

@@ -12,7 +12,7 @@ use crate::error::RebuildError;
 use crate::ffi::SYNC_CHUNK_BYTES;
 use crate::files::hash::{PageHashes, page_hash};
 use crate::files::hash_file;
-use crate::files::open_directory::OpenDirectory;
+use crate::files::open_directory::{OpenDirectory, resolve};
 use crate::files::positions_journal::Journal;
 use crate::files::{self, MAIN, MAIN_NEW, at};
 use crate::images::file_assembly::PartialFile;
@@ -47,7 +47,7 @@ impl Rebuild {
         directory
             .create_dir_all()
             .map_err(at("create", directory))?;
-        let directory = directory.canonicalize().map_err(at("resolve", directory))?;
+        let directory = resolve(directory).map_err(at("resolve", directory))?;
         let path = directory.join(MAIN_NEW);
         let file = path.create().map_err(at("create", &path))?;
         let bytes = u64::from(page_count) * PAGE_SIZE as u64;
@@ -156,7 +156,7 @@ impl Prepared {
         id: LocalId,
         target: Position,
     ) -> Result<Self, RebuildError> {
-        let directory = directory.canonicalize().map_err(at("resolve", directory))?;
+        let directory = resolve(directory).map_err(at("resolve", directory))?;
         sync_parent(&directory)?;
         Ok(Self {
             path: Self::path_in(&directory),

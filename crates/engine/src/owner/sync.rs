@@ -44,21 +44,25 @@ impl Owner {
     }
 }
 
-/// Does what [`Owner::sync_wal`] does for many databases in `root`, open or closed, whose dirty pages were written. It skips files that
+/// The files that [`sync_files`] must sync to do what [`Owner::sync_wal`] does, once the dirty pages are written.
+pub const WAL_FILES: &[&str] = &[WAL, POSITIONS];
+
+/// Syncs the files with these names of many databases in `root`. The names must not include an open `main.db`. It skips files that
 /// were deleted or replaced since. After a failure the node must end, because the kernel may have dropped the data.
 ///
 /// `handle` is a handle of `root` that was opened before the files were written.
-pub fn sync_wals(
+pub fn sync_files(
     root: &DiskPath,
     handle: &DiskFile,
     directories: &[DiskPath],
+    names: &[&str],
 ) -> Result<(), EngineError> {
     let is_synced = root
         .disk()
         .try_sync_file_system(handle)
         .map_err(at("sync", root))?;
     for directory in directories {
-        let files = [directory.join(WAL), directory.join(POSITIONS)];
+        let files = Vec::from_iter(names.iter().map(|name| directory.join(name)));
         for path in files.iter().chain((!is_synced).then_some(directory)) {
             let synced = path.open().and_then(|file| match is_synced {
                 // Before Linux 5.8, only the file itself reports a failed write.

@@ -22,25 +22,28 @@ pub struct IdleRule {
 }
 
 impl IdleRule {
-    /// Picks the databases to close in scan number `now`. `open` pairs each database with the number of the first scan after its last
-    /// use. `excess` is the fraction to close to free memory. A database used since the last scan is never picked.
+    /// Whether a database has not been used for too long in scan number `now`.
+    pub fn is_idle(&self, now: u64, used_at: u64) -> bool {
+        now.saturating_sub(used_at) > self.scans_max
+    }
+
+    /// Picks the databases to close in scan number `now`. `open` has, for each database, the number of the first scan after its last
+    /// use, and whether it stays open while there is room. `excess` is the fraction to close to free memory. A database used since the
+    /// last scan is never picked.
     pub fn pick<T>(
         &self,
         now: u64,
-        mut open: Vec<(u64, T)>,
+        mut open: Vec<(u64, bool, T)>,
         excess: Excess,
     ) -> impl Iterator<Item = T> + use<T> {
-        open.sort_unstable_by_key(|(used_at, _)| *used_at);
+        open.sort_unstable_by_key(|(used_at, ..)| *used_at);
         let many = open.len().saturating_sub(self.open_max);
-        let (excess, scans_max) = (many.max(excess.of(open.len())), self.scans_max);
-        let due = open
-            .into_iter()
-            .enumerate()
-            .filter(move |(at, (used_at, _))| {
-                let idle_scans = now.saturating_sub(*used_at);
-                idle_scans > scans_max || (*at < excess && idle_scans > 1)
-            });
-        due.map(|(_, (_, one))| one).take(CLOSES_PER_SCAN_MAX)
+        let (excess, rule) = (many.max(excess.of(open.len())), *self);
+        let due = open.into_iter().enumerate();
+        let due = due.filter(move |(at, (used_at, stays, _))| {
+            (!stays && rule.is_idle(now, *used_at)) || (*at < excess && now > used_at + 1)
+        });
+        due.map(|(_, (.., one))| one).take(CLOSES_PER_SCAN_MAX)
     }
 }
 
@@ -121,7 +124,10 @@ mod tests {
 
     #[track_caller]
     fn check(used_at: &[u64], excess: u16, expected: &[usize]) {
-        let open = used_at.iter().enumerate().map(|(n, used_at)| (*used_at, n));
+        let open = used_at
+            .iter()
+            .enumerate()
+            .map(|(n, used_at)| (*used_at, false, n));
         let mut picked: Vec<_> = RULE.pick(100, open.collect(), Excess(excess)).collect();
         picked.sort_unstable();
         assert_eq!(picked, expected);
@@ -131,6 +137,15 @@ mod tests {
     fn long_unused_ones_are_closed_however_few_there_are() {
         check(&[69, 70, 100], 0, &[0]);
         check(&[], 0, &[]);
+    }
+
+    #[test]
+    fn one_that_stays_open_closes_only_for_room() {
+        let pick = |excess| {
+            let open = vec![(10, true, 0), (20, true, 1), (30, false, 2)];
+            Vec::from_iter(RULE.pick(100, open, Excess(excess)))
+        };
+        assert_eq!((pick(0), pick(300)), (vec![2], vec![0, 2]));
     }
 
     #[test]

@@ -2,7 +2,11 @@
 
 use tidemark_catalogue::changes::CHANGES_SCHEMA;
 use tidemark_catalogue::settings::{BOOKMARK_KEY, PRIMARY_REGION};
-use tidemark_catalogue::{Catalogue, CatalogueReader, CatalogueReading, first_schema};
+use tidemark_catalogue::{
+    Catalogue, CatalogueError, CatalogueReader, CatalogueReading, first_schema,
+};
+use tidemark_protocol::node::ListDatabases;
+use tidemark_protocol::render::RowCollector;
 use tidemark_protocol::{LocalId, Value};
 
 use crate::support::{Node, soon, with};
@@ -10,12 +14,13 @@ use crate::support::{Node, soon, with};
 /// Maximum number of changes that the catalogue retains.
 const KEPT_MAX: i64 = 1024 + 255;
 
-fn read(node: &Node, mut reader: CatalogueReader) -> CatalogueReading {
-    let statements = reader.statements();
-    node.database
-        .read(&statements, &soon(), &mut reader)
-        .unwrap();
-    reader.finish().unwrap()
+fn read(node: &Node, reader: CatalogueReader) -> CatalogueReading {
+    let query = |statement| {
+        let mut collected = RowCollector::default();
+        let read = node.database.read(&[statement], &soon(), &mut collected);
+        Ok::<_, CatalogueError>(read.map(|_| collected.rows).unwrap())
+    };
+    reader.read(query).unwrap()
 }
 
 fn whole(node: &Node) -> Catalogue {
@@ -131,4 +136,63 @@ fn catalogue_without_numbered_changes_is_read_whole_until_it_has_them() {
     insert(&mut node, 2);
     take_changes(&node, &mut known);
     assert_same(&known, &whole(&node));
+}
+
+/// A database that a piece leaves out would look deleted, and lose its files.
+#[test]
+fn catalogue_of_several_pieces_is_read_whole_and_listed_in_pages() {
+    const COUNT: u64 = 2 * 4096;
+    let mut node = make();
+    let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 8192) \
+               INSERT INTO databases(uuid, name, created_at, replicated) \
+               SELECT printf('00000000-0000-7000-8000-%012x', i * 7919 % 8209), iif(i = 1, '/unfinished', printf('t%04d', i)), 'now', 1 FROM n";
+    commit(&mut node, sql, vec![]);
+    let catalogue = whole(&node);
+    assert_eq!(catalogue.ids().count() as u64, COUNT);
+
+    let page = |list: ListDatabases| {
+        let (entries, total) = catalogue.page(&ListDatabases { limit: 2, ..list });
+        (
+            Vec::from_iter(entries.iter().map(|it| it.name.as_str())),
+            total,
+        )
+    };
+    let (all, text) = (ListDatabases::default, |text: &str| Some(text.to_owned()));
+    assert_eq!(page(all()), (vec!["t0002", "t0003"], COUNT - 1));
+    assert_eq!(
+        page(ListDatabases {
+            offset: COUNT - 2,
+            ..all()
+        }),
+        (vec!["t8192"], COUNT - 1)
+    );
+    assert_eq!(
+        page(ListDatabases {
+            offset: u64::MAX,
+            ..all()
+        }),
+        (vec![], COUNT - 1)
+    );
+    let later = ListDatabases {
+        after: text("t8100"),
+        offset: 1,
+        ..all()
+    };
+    assert_eq!(page(later.clone()), (vec!["t8102", "t8103"], 92));
+    assert_eq!(
+        page(ListDatabases {
+            name: text("t819"),
+            ..later
+        }),
+        (vec!["t8191", "t8192"], 3)
+    );
+    let uuid = catalogue.find("t0007").unwrap().uuid.to_string();
+    let only = ["t0009", &uuid, "t0007", "/unfinished", "absent"].map(str::to_owned);
+    assert_eq!(
+        page(ListDatabases {
+            only: Some(only.into()),
+            ..all()
+        }),
+        (vec!["t0007", "t0009"], 2)
+    );
 }

@@ -10,6 +10,7 @@ mod envelopes;
 mod forwarding;
 mod http2;
 mod limits;
+mod lists;
 mod openapi;
 mod origins;
 mod rights;

@@ -310,7 +310,7 @@ fn kinds(key: &SigningKey) -> Vec<Kind> {
 
 const SECRET: &str = "the secret of the file";
 
-async fn server(key: &SigningKey) -> Server {
+pub(crate) async fn server(key: &SigningKey) -> Server {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), key.public_pem()).unwrap();
     let keys = TokenKeys::read(file.path()).unwrap();

@@ -287,7 +287,7 @@ impl Archive {
     ) -> Result<(), FetchError> {
         let removals = self.removals();
         let horizon_ms = self.horizon_ms();
-        let is_recording = self.shared.recording.lock().contains(&database);
+        let is_recording = self.shared.is_recording(database);
         let own = self.read(database, move |own| {
             let directory = own.directory();
             if has_failed_test(directory).map_err(|error| failed("read", directory, error))? {
@@ -446,7 +446,7 @@ impl Archive {
             true => Some(self.beginning.lock().await),
             false => None,
         };
-        let is_recording = self.shared.recording.lock().contains(&database);
+        let is_recording = self.shared.is_recording(database);
         if self.removals() != removals || (is_longer && is_recording) {
             return Err(FetchError::Changed);
         }

@@ -60,7 +60,7 @@ impl Archive {
     ) -> Result<(), HistoryError> {
         let _exclusive = self.beginning.lock().await;
         let database = open.database().id();
-        if self.shared.recording.lock().contains(&database) {
+        if self.shared.is_recording(database) {
             return Ok(());
         }
         let directory = self.directory(database);
@@ -151,7 +151,7 @@ impl Archive {
         let _ = self
             .writer
             .post(move |writer| writer.continue_at(database, end));
-        self.shared.recording.lock().insert(database);
+        self.shared.recording.lock().insert(database, ());
     }
 
     /// Returns the job that writes an image.
@@ -289,11 +289,11 @@ mod tests {
         };
         let (earlier, later) = (begin_after(TABLE).await, begin_after(INSERT).await);
         earlier();
-        assert!(archive.shared.recording.lock().contains(&id));
+        assert!(archive.shared.is_recording(id));
         let newest = orders.database().position().unwrap();
         assert_eq!(*archive.shared.images_in_progress.lock(), [(id, newest)]);
 
-        archive.shared.recording.lock().clear();
+        *archive.shared.recording.lock() = Default::default();
         let twice = archive
             .begin(orders.clone(), newest, newest, u64::MAX)
             .await;

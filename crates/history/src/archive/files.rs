@@ -54,13 +54,9 @@ impl Archive {
     }
 }
 
-/// Returns the databases that have a folder in `root`.
+/// Returns the databases that have a folder in `root`, in order.
 pub(super) fn folders(root: &DiskPath) -> io::Result<Vec<LocalId>> {
-    let paths = root.list()?.into_iter();
-    let mut found: Vec<LocalId> = paths.filter_map(|it| it.name().parse().ok()).collect();
-    // The order must not depend on the file system.
-    found.sort_unstable_by_key(|database| database.to_bytes());
-    Ok(found)
+    root.list_parsed()
 }
 
 pub(super) fn failed(doing: &'static str, path: &DiskPath, source: io::Error) -> ArchiveError {

@@ -69,7 +69,7 @@ impl Archive {
         at: Position,
     ) -> BoxFuture<'a, Result<(), HistoryError>> {
         Box::pin(async move {
-            let is_recording = || self.shared.recording.lock().contains(&database);
+            let is_recording = || self.shared.is_recording(database);
             if is_recording() || self.is_recorded(database, at).await? {
                 return Ok(());
             }
@@ -104,7 +104,7 @@ impl Archive {
             }
             self.wait_for_image(database).await;
             self.sync_database(database).await;
-            if !self.is_paused() && self.shared.recording.lock().contains(&database) {
+            if !self.is_paused() && self.shared.is_recording(database) {
                 return Ok(true);
             }
             // Bypass `read` and its lock, so as not to wait while retention prunes another database.
@@ -126,10 +126,10 @@ impl Archive {
     }
 }
 
-/// Returns the position of each database that was ever written to, in a fixed order.
+/// Returns the position of each database that was ever written to, in the order of their ids.
 pub(super) fn written_databases(databases: &dyn Databases) -> Vec<(LocalId, Position)> {
     let mut written = databases.positions();
     written.retain(|(_, at)| at.seq != Seq::ZERO);
-    written.sort_unstable_by_key(|(database, _)| database.to_bytes());
+    written.sort_unstable_by_key(|(database, _)| *database);
     written
 }

@@ -8,7 +8,6 @@
 //!
 //! Results are kept in memory. After its first check, a sound database is opened for another only if it was written to.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -17,7 +16,7 @@ use prometheus_client::registry::Registry;
 use tidemark_engine::CORRUPTION_ADVICE;
 use tidemark_host::Deadline;
 use tidemark_protocol::node::Integrity;
-use tidemark_protocol::{LocalId, Position};
+use tidemark_protocol::{CompactMap, LocalId, Position};
 use tokio::time::{Instant, sleep};
 
 use super::Archive;
@@ -82,7 +81,7 @@ impl Checked {
 impl Archive {
     /// Checks every database when it is due, for ever.
     pub(super) async fn check_integrity_regularly(&self, databases: &dyn Databases) {
-        let mut results = HashMap::new();
+        let mut results = CompactMap::default();
         sleep(STARTUP_DELAY).await;
         loop {
             self.check_due(databases, &mut results).await;
@@ -90,11 +89,17 @@ impl Archive {
         }
     }
 
-    async fn check_due(&self, databases: &dyn Databases, results: &mut HashMap<LocalId, Checked>) {
+    async fn check_due(
+        &self,
+        databases: &dyn Databases,
+        results: &mut CompactMap<LocalId, Checked>,
+    ) {
         let (written, metrics) = (written_databases(databases), &self.integrity);
-        let present: HashSet<_> = written.iter().map(|(database, _)| *database).collect();
-        for (_, gone) in results.extract_if(|database, _| !present.contains(database)) {
-            metrics.count(&gone, -1);
+        let is_gone = |id: &LocalId| written.binary_search_by_key(id, |it| it.0).is_err();
+        for database in Vec::from_iter(results.keys().copied().filter(is_gone)) {
+            results
+                .remove(&database)
+                .inspect(|gone| metrics.count(gone, -1));
         }
         for (database, position) in written {
             let last = results.get(&database).copied();
@@ -185,12 +190,12 @@ mod tests {
     /// Starts a voter with one corrupt database, and runs a round of checks. Also returns that database and the results.
     async fn check_corrupt_database(
         home: &TempDir,
-    ) -> (Arc<Voter>, Arc<TestDatabase>, HashMap<LocalId, Checked>) {
+    ) -> (Arc<Voter>, Arc<TestDatabase>, CompactMap<LocalId, Checked>) {
         let voter = Voter::start(home.path()).await;
         let orders = voter.create(None).await;
         voter.write(&orders, TABLE).await;
         voter.write_past_an_index(&orders).await;
-        let mut results = HashMap::new();
+        let mut results = CompactMap::default();
         voter.archive.check_due(&*voter, &mut results).await;
         (voter, orders, results)
     }

@@ -159,16 +159,11 @@ impl Archive {
         let root = config.folder.clone().unwrap_or_else(own);
         root.create_dir_all()?;
         claim_folder(&root, config.incarnation)?;
-        for path in root.list()? {
-            if path
-                .extension()
-                .is_some_and(|extension| extension == SCRATCH)
-            {
-                if path.is_dir() {
-                    path.remove_dir_all()?;
-                } else {
-                    path.remove_file()?;
-                }
+        for path in root.list_extensions(&[SCRATCH])? {
+            if path.is_dir() {
+                path.remove_dir_all()?;
+            } else {
+                path.remove_file()?;
             }
         }
         inherit::move_inherited(&config.directory, &root)?;
@@ -250,7 +245,7 @@ impl Archive {
         }
         let header = transaction.header();
         let database = header.database;
-        if self.shared.recording.lock().contains(&database) {
+        if self.shared.is_recording(database) {
             return self.enqueue(transaction.clone()).await;
         }
         if self.shared.deferred.lock().contains(&database) {

@@ -11,7 +11,6 @@
 //! A failed test creates the marker file `unproved`, which suspends pruning of that history until a test passes. If the newest state
 //! is lost, the history restarts with an image of the live database. The damaged part eventually expires.
 
-use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +21,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tidemark_archive::{ArchiveError, History, RestoreTest, Target};
 use tidemark_host::{DiskPath, timestamp};
-use tidemark_protocol::{LocalId, Position, Seq};
+use tidemark_protocol::{CompactMap, LocalId, Position, Seq};
 use tokio::time::{Instant, sleep};
 
 use super::files::{folders, remove_if_present};
@@ -40,6 +39,8 @@ pub(super) const TEST_INTERVAL_MS: u64 = 6 * 3600 * 1000;
 const RETRY_MS: u64 = 3600 * 1000;
 /// How often the task checks for tests that are due.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
+/// That check lists all histories. Each multiple of this many adds [`CHECK_EVERY`] to the pause.
+const HISTORIES_PER_CHECK: usize = 20_000;
 /// The shortest pause between two tests.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 /// Updating the metrics visits every history. Each multiple of this many histories adds a test between two updates.
@@ -149,7 +150,7 @@ struct Schedule {
 impl Archive {
     /// Tests every history when it is due, for ever.
     pub(super) async fn test_regularly(&self, databases: &dyn Databases) {
-        let mut schedules = HashMap::new();
+        let mut schedules = CompactMap::default();
         self.refresh_schedules(databases, &mut schedules).await;
         sleep(STARTUP_DELAY).await;
         loop {
@@ -165,8 +166,8 @@ impl Archive {
             for (left, (_, database)) in (0..due.len()).rev().zip(due) {
                 let passed = self.restore_test(databases, database).await;
                 let now_ms = self.now_ms();
-                if let Some(schedule) = schedules.get_mut(&database) {
-                    *schedule = match passed {
+                if let Some(schedule) = schedules.get(&database) {
+                    let schedule = match passed {
                         Some(true) => Schedule {
                             passed_ms: now_ms,
                             due_ms: now_ms + TEST_INTERVAL_MS,
@@ -178,13 +179,15 @@ impl Archive {
                             ..*schedule
                         },
                     };
+                    schedules.insert(database, schedule);
                 }
                 if passed == Some(false) || left.is_multiple_of(update_every) {
                     self.update_metrics(&schedules);
                 }
                 sleep(PAUSE).await;
             }
-            sleep(CHECK_EVERY).await;
+            let pauses = u32::try_from(schedules.len() / HISTORIES_PER_CHECK).unwrap_or(0);
+            sleep(CHECK_EVERY * (1 + pauses)).await;
         }
     }
 
@@ -192,10 +195,10 @@ impl Archive {
     async fn refresh_schedules(
         &self,
         databases: &dyn Databases,
-        schedules: &mut HashMap<LocalId, Schedule>,
+        schedules: &mut CompactMap<LocalId, Schedule>,
     ) {
         let root = self.root.clone();
-        let known: HashSet<_> = schedules.keys().copied().collect();
+        let (known, now_ms) = (schedules.clone(), self.now_ms());
         // A database whose whole folder is lost must be tested too.
         let written_databases = if self.shared.coverage.lock().is_whole {
             written_databases(databases)
@@ -204,23 +207,26 @@ impl Archive {
         };
         let found = self.on_thread(move || {
             let written_databases = written_databases.into_iter().map(|(database, _)| database);
-            let all = folders(&root)?.into_iter().chain(written_databases);
-            let failed = |id: &LocalId| has_failed_test(&root.join(id.to_string()));
-            let found = all.map(|id| Ok((id, !known.contains(&id) && failed(&id)?)));
-            found.collect::<io::Result<HashMap<_, _>>>()
-        });
-        match found.await {
-            Ok(Ok(found)) => {
-                let now_ms = self.now_ms();
-                schedules.retain(|database, _| found.contains_key(database));
-                for (database, failed) in found {
-                    schedules.entry(database).or_insert(Schedule {
+            let mut all = folders(&root)?;
+            let lost =
+                Vec::from_iter(written_databases.filter(|id| all.binary_search(id).is_err()));
+            all.extend(lost);
+            // Looking for a marker reads the disk. With very many histories, the test itself finds the failure again.
+            let are_few = all.len() < HISTORIES_PER_CHECK;
+            let schedule = |id: LocalId| {
+                let new = || {
+                    io::Result::Ok(Schedule {
                         passed_ms: now_ms,
                         due_ms: now_ms,
-                        failed,
-                    });
-                }
-            }
+                        failed: are_few && has_failed_test(&root.join(id.to_string()))?,
+                    })
+                };
+                Ok((id, known.get(&id).copied().map_or_else(new, Ok)?))
+            };
+            all.into_iter().map(schedule).collect::<io::Result<_>>()
+        });
+        match found.await {
+            Ok(Ok(found)) => *schedules = found,
             Ok(Err(error)) => tracing::warn!(%error, "cannot look through the history"),
             // The node is stopping.
             Err(_) => {}
@@ -228,7 +234,7 @@ impl Archive {
         self.update_metrics(schedules);
     }
 
-    fn update_metrics(&self, schedules: &HashMap<LocalId, Schedule>) {
+    fn update_metrics(&self, schedules: &CompactMap<LocalId, Schedule>) {
         let oldest_ms = schedules.values().map(|schedule| schedule.passed_ms).min();
         let oldest_ms = oldest_ms.unwrap_or_else(|| self.now_ms());
         let seconds = i64::try_from(oldest_ms / 1000).unwrap_or(i64::MAX);

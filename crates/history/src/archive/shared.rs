@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tidemark_host::DiskPath;
 use tidemark_host::budget::Pool;
-use tidemark_protocol::{LocalId, Position};
+use tidemark_protocol::{CompactMap, LocalId, Position};
 use tokio::sync::Notify;
 
 use super::coverage::Coverage;
@@ -20,7 +20,7 @@ pub(crate) type SyncedFiles = HashMap<(LocalId, String), u64>;
 #[derive(Debug)]
 pub(super) struct Shared {
     /// The databases that are being recorded: their next transaction continues their history.
-    pub(super) recording: Mutex<HashSet<LocalId>>,
+    pub(super) recording: Mutex<CompactMap<LocalId, ()>>,
     /// The databases whose history failed to start. They are retried a little later.
     pub(super) deferred: Mutex<HashSet<LocalId>>,
     pub(super) images_in_progress: Mutex<Vec<(LocalId, Position)>>,
@@ -66,6 +66,10 @@ impl Shared {
             synced_files: OnceLock::new(),
             grown: Mutex::default(),
         }
+    }
+
+    pub(super) fn is_recording(&self, database: LocalId) -> bool {
+        self.recording.lock().contains_key(&database)
     }
 
     /// Notifies the writer and the uploader that a file was written and synced.

@@ -11,7 +11,7 @@ use tidemark_archive::{Appender, ArchiveError, Ends};
 use tidemark_host::DiskPath;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::env::Clock;
-use tidemark_protocol::{Epoch, LocalId, Seq, Transaction};
+use tidemark_protocol::{CompactMap, Epoch, LocalId, Position, Seq, Transaction};
 
 use super::files::failed;
 use super::{EndsFile, Shared, SyncedFiles, disk_space};
@@ -29,6 +29,8 @@ const SEGMENT_AGE_MIN: Duration = Duration::from_secs(300);
 const SEGMENT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Up to this many files are synced one by one. For more, the writer syncs the whole file system, which stalls the Raft log.
 const FILE_SYNCS_MAX: usize = 256;
+/// The writer keeps one tail in memory for each multiple of this in the size of its queue. A tail takes about an eighth of that.
+const QUEUE_BYTES_PER_TAIL: usize = 4096;
 
 /// The end of one history, and the transactions that wait to be written there.
 #[derive(Debug)]
@@ -44,6 +46,8 @@ pub(super) struct Writer {
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
     tails: HashMap<LocalId, Tail, foldhash::fast::FixedState>,
+    /// The databases that are being recorded, but whose tail was dropped to save memory. Their next transaction finds it in the files.
+    evicted: CompactMap<LocalId, ()>,
     waiting_bytes: usize,
     segment_age: Duration,
     /// These files were written since the last sync.
@@ -66,6 +70,7 @@ impl Writer {
             clock,
             shared,
             tails: HashMap::default(),
+            evicted: CompactMap::default(),
             waiting_bytes: 0,
             segment_age: (retention / 4).clamp(SEGMENT_AGE_MIN, SEGMENT_AGE_MAX),
             unsynced: HashSet::new(),
@@ -76,6 +81,7 @@ impl Writer {
 
     /// Continues the history of a database at `end`.
     pub(super) fn continue_at(&mut self, database: LocalId, end: Appender) {
+        self.evicted.remove(&database);
         self.unsynced.insert(end.path().to_owned());
         let tail = Tail {
             end,
@@ -92,6 +98,9 @@ impl Writer {
     pub(super) fn push(&mut self, transaction: Transaction, memory: Reservation) {
         let header = *transaction.header();
         let database = header.database;
+        if !self.tails.contains_key(&database) && self.evicted.contains_key(&database) {
+            self.reopen(database, header.base);
+        }
         let Some(tail) = self.tails.get_mut(&database) else {
             // A gap began after the transaction was queued.
             return;
@@ -120,6 +129,17 @@ impl Writer {
         }
     }
 
+    /// Finds the tail of an evicted database, whose history this process has written up to `base` or further.
+    fn reopen(&mut self, database: LocalId, base: Position) {
+        match Appender::open(&self.root.join(database.to_string()), &base) {
+            Ok(Some(end)) => self.continue_at(database, end),
+            found => {
+                tracing::warn!(%database, ?found, "a gap in the history of a database");
+                self.abandon(database);
+            }
+        }
+    }
+
     /// Omits a transaction from the history, leaving a gap. Earlier transactions are flushed; the next one restarts the history.
     pub(super) fn skip(&mut self, transaction: &Transaction) {
         self.interrupt(transaction.header().database);
@@ -132,6 +152,7 @@ impl Writer {
     }
 
     fn discard(&mut self, database: LocalId) {
+        self.evicted.remove(&database);
         if let Some(tail) = self.tails.remove(&database) {
             self.waiting_bytes -= tail.memory.amount();
         }
@@ -178,8 +199,18 @@ impl Writer {
         }
     }
 
-    /// Writes all buffered transactions.
+    fn tails_max(&self) -> usize {
+        fail::fail_point!("assume::many_databases", |_| 0);
+        self.shared.queued.size() / QUEUE_BYTES_PER_TAIL
+    }
+
+    /// Writes all buffered transactions. If there are too many tails, it drops those that had none.
     pub(super) fn write_all(&mut self) {
+        if self.tails.len() > self.tails_max() {
+            for (database, _) in self.tails.extract_if(|_, tail| tail.waiting.is_empty()) {
+                self.evicted.insert(database, ());
+            }
+        }
         let waiting = self
             .tails
             .iter()
@@ -383,9 +414,9 @@ impl Writer {
     /// Writes the buffered transactions, and records a gap for all databases. Each history must then be reopened.
     pub(super) fn interrupt_all(&mut self, now_ms: u64) {
         self.write_all();
-        self.tails = HashMap::default();
+        (self.tails, self.evicted) = Default::default();
         self.waiting_bytes = 0;
-        self.shared.recording.lock().clear();
+        *self.shared.recording.lock() = Default::default();
         self.shared.restart_coverage(now_ms);
     }
 }

@@ -10,6 +10,7 @@ mod slow;
 mod space;
 mod temp_dir;
 
+use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -63,9 +64,9 @@ pub trait Disk: Send + Sync + 'static {
         fs::metadata(path).map(Metadata::from)
     }
 
-    /// Returns the paths in a directory, in any order.
-    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(directory)?.map(|it| Ok(it?.path())).collect()
+    /// Passes each name in a directory to `each`, in any order.
+    fn list(&self, directory: &Path, each: &mut dyn FnMut(&OsStr)) -> io::Result<()> {
+        fs::read_dir(directory)?.try_for_each(|it| it.map(|it| each(&it.file_name())))
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::hash::{Hash, Hasher};
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -82,8 +83,31 @@ impl DiskPath {
 
     /// Returns the paths in this directory, in any order.
     pub fn list(&self) -> io::Result<Vec<Self>> {
-        let paths = retry_on_emfile(|| self.disk.list(self))?.into_iter();
-        Ok(paths.map(|path| self.with_path(path)).collect())
+        self.list_with(|name| Some(self.join(name)))
+    }
+
+    /// Returns the names in this directory that are a `T`, in order. A million take no more memory than the result.
+    pub fn list_parsed<T: FromStr + Ord>(&self) -> io::Result<Vec<T>> {
+        let mut found = self.list_with(|name| name.to_str()?.parse().ok())?;
+        found.sort_unstable();
+        Ok(found)
+    }
+
+    /// Returns the paths in this directory that have one of these extensions, in any order.
+    pub fn list_extensions(&self, extensions: &[&str]) -> io::Result<Vec<Self>> {
+        self.list_with(|name| {
+            let extension = Path::new(name).extension()?.to_str()?;
+            extensions.contains(&extension).then(|| self.join(name))
+        })
+    }
+
+    fn list_with<T>(&self, select: impl Fn(&OsStr) -> Option<T>) -> io::Result<Vec<T>> {
+        retry_on_emfile(|| {
+            let mut found = Vec::new();
+            self.disk
+                .list(self, &mut |name| found.extend(select(name)))?;
+            Ok(found)
+        })
     }
 }
 

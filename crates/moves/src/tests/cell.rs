@@ -12,10 +12,7 @@ use prometheus_client::registry::Registry;
 use tidemark_catalogue::changes::CHANGES_SCHEMA;
 use tidemark_catalogue::databases::PLACEMENT_SCHEMA;
 use tidemark_catalogue::settings::{CELL, set_setting};
-use tidemark_catalogue::{
-    Catalogue, CatalogueReader, CatalogueReading, Tables, WriteOutcome, first_schema, moves,
-    statement,
-};
+use tidemark_catalogue::{Catalogue, Tables, WriteOutcome, first_schema, moves, statement};
 use tidemark_cells::{ReplacementCheck, Voter};
 use tidemark_consensus::{RequestTable, TableSnapshot};
 use tidemark_engine::{Control, Database, Opened, Options, Stamp};
@@ -267,16 +264,10 @@ impl Cell {
     }
 
     pub(super) fn refresh(&self) {
-        let mut reader = CatalogueReader::default();
-        let at = self.with(CATALOGUE, |opened, _| {
-            opened
-                .database
-                .read(&reader.statements(), &control(), &mut reader)
+        let read = self.with(CATALOGUE, |opened, _| {
+            tidemark_replication::read_whole_catalogue(&opened.database)
         });
-        let (at, CatalogueReading::Whole(catalogue)) = (at.unwrap(), reader.finish().unwrap())
-        else {
-            panic!("the whole catalogue was asked for");
-        };
+        let (at, catalogue) = read.unwrap();
         self.databases
             .lock()
             .retain(|id, _| *id == CATALOGUE || catalogue.get(*id).is_some());

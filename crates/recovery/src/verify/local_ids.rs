@@ -1,15 +1,12 @@
 //! Explains a stopped node's database folders that are named by an internal id, not by a UUID that clients see.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
-use tidemark_catalogue::{CatalogueReader, CatalogueReading};
-use tidemark_engine::{Control, Database, Options};
+use tidemark_engine::{Database, Options};
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::catalogue::HiddenReason;
 use tidemark_protocol::{CatalogueEntry, LocalId};
-
-const CATALOGUE_READ_TIMEOUT: Duration = Duration::from_secs(60);
+use tidemark_replication::read_whole_catalogue;
 
 /// Returns the name of each database, and a line for each moved or hidden one. It reads a temporary copy of the catalogue, because
 /// opening a database writes to its files.
@@ -21,16 +18,7 @@ pub(super) fn explain(
         file.copy(&copy.path().join(file.name()))?;
     }
     let opened = Database::open(copy.path(), LocalId::CATALOGUE, &Options::default())?;
-    let (mut reader, control) = (
-        CatalogueReader::default(),
-        Control::until(Instant::now() + CATALOGUE_READ_TIMEOUT),
-    );
-    opened
-        .database
-        .read(&reader.statements(), &control, &mut reader)?;
-    let CatalogueReading::Whole(catalogue) = reader.finish()? else {
-        anyhow::bail!("the catalogue was read in part");
-    };
+    let (_, catalogue) = read_whole_catalogue(&opened.database)?;
     let here = catalogue
         .entries()
         .filter(|it| databases.join(it.id.to_string()).exists());

@@ -1,11 +1,10 @@
 //! Which databases a leader may ship to which regions, according to its catalogue.
 
-use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::RwLock;
-use tidemark_catalogue::{Catalogue, CatalogueChanges};
-use tidemark_protocol::placement::{CellId, Cells};
+use tidemark_catalogue::Catalogue;
+use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{CatalogueEntry, LocalId, Region, Regions};
 
 use crate::feed::Feed;
@@ -19,55 +18,38 @@ use crate::source::Withheld;
 /// replies to freshness probes must not report it as up to date.
 #[derive(Debug)]
 pub struct Jurisdictions {
-    shipped: RwLock<HashMap<LocalId, Option<String>>>,
-    cell: OnceLock<CellId>,
+    catalogue: RwLock<Option<Arc<Catalogue>>>,
     feed: Arc<Feed>,
 }
 
 impl Jurisdictions {
     pub(super) fn new(feed: Arc<Feed>) -> Self {
         Self {
-            shipped: RwLock::default(),
-            cell: OnceLock::new(),
+            catalogue: RwLock::default(),
             feed,
         }
     }
 
-    /// Replaces the list with that of a newer catalogue.
-    pub fn adopt(&self, catalogue: &Catalogue) {
-        self.record_own_cell(catalogue.cells());
-        let entries = catalogue.entries().filter(is_shipped);
-        let entries = entries.map(|entry| (entry.id, entry.jurisdiction.clone()));
-        let entries = entries.collect();
-        let mut shipped = self.shipped.write();
-        let before = std::mem::replace(&mut *shipped, entries);
-        for database in before.into_keys().filter(|id| !shipped.contains_key(id)) {
+    /// Adopts a newer catalogue. `changed` must name every database of the earlier one whose entry differs.
+    pub fn adopt(&self, new: &Arc<Catalogue>, changed: impl Iterator<Item = LocalId>) {
+        let mut catalogue = self.catalogue.write();
+        let old = catalogue.replace(Arc::clone(new));
+        let was_shipped = |id| old.as_ref().is_some_and(|old| shipped(old, id).is_some());
+        for database in changed.filter(|id| was_shipped(*id) && shipped(new, *id).is_none()) {
             self.feed.withhold(database, Withheld::Dropped);
-        }
-    }
-
-    /// Applies the changes of a newer catalogue.
-    pub fn change(&self, changes: &CatalogueChanges) {
-        self.record_own_cell(changes.cells());
-        let mut shipped = self.shipped.write();
-        for (database, entry) in changes.databases() {
-            if let Some(entry) = entry.filter(is_shipped) {
-                shipped.insert(database, entry.jurisdiction.clone());
-            } else if shipped.remove(&database).is_some() {
-                self.feed.withhold(database, Withheld::Dropped);
-            }
-        }
-    }
-
-    fn record_own_cell(&self, cells: Option<&Arc<Cells>>) {
-        if let Some(cells) = cells {
-            self.cell.get_or_init(|| cells.own);
         }
     }
 
     /// Returns this cell's number, once the cluster has several.
     pub(super) fn cell(&self) -> Option<CellId> {
-        self.cell.get().copied()
+        Some(self.catalogue.read().as_ref()?.cells()?.own)
+    }
+
+    /// Returns whether the jurisdiction of a database allows a region, or `None` if the database is not sent at all.
+    fn judge(&self, database: LocalId, region: &Region, regions: &Regions) -> Option<bool> {
+        let catalogue = self.catalogue.read();
+        let entry = shipped(catalogue.as_ref()?, database)?;
+        Some(regions.allow(entry.jurisdiction.as_deref(), region))
     }
 
     /// Whether a node in `region` may hold this database. Every node may hold the catalogue.
@@ -77,11 +59,7 @@ impl Jurisdictions {
         region: &Region,
         regions: &Regions,
     ) -> bool {
-        let known = self.shipped.read();
-        let jurisdiction = known.get(&database);
-        database == LocalId::CATALOGUE
-            || jurisdiction
-                .is_some_and(|jurisdiction| regions.allow(jurisdiction.as_deref(), region))
+        database == LocalId::CATALOGUE || self.judge(database, region, regions) == Some(true)
     }
 
     /// Whether the database is listed with a jurisdiction that `region` lies outside of. That never changes.
@@ -91,13 +69,11 @@ impl Jurisdictions {
         region: &Region,
         regions: &Regions,
     ) -> bool {
-        let known = self.shipped.read();
-        known
-            .get(&database)
-            .is_some_and(|it| !regions.allow(it.as_deref(), region))
+        self.judge(database, region, regions) == Some(false)
     }
 }
 
-fn is_shipped(entry: &&CatalogueEntry) -> bool {
-    entry.replicated && entry.hidden().is_none()
+fn shipped(catalogue: &Catalogue, database: LocalId) -> Option<&CatalogueEntry> {
+    let entry = catalogue.get(database);
+    entry.filter(|entry| entry.replicated && entry.hidden().is_none())
 }

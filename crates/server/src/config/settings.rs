@@ -381,6 +381,8 @@ settings! {
     readers: usize => readers: usize = Options::default().readers_max, number in 1..=1024;
 
     /// Idle time before a database closes [default: 30s]
+    ///
+    /// A voter with more than 100 databases only closes the connections of a small one, and keeps it open while there is room.
     #[arg(long, env = "TIDEMARK_IDLE_WAIT", value_name = "TIME")]
     idle_wait: Period => idle_wait: Duration = DatabaseConfig::default().idle_wait, seconds in 1..=86_400;
 

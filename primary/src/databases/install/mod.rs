@@ -17,6 +17,8 @@
 //! The leader purges its log meanwhile, so another manifest may follow. Each install fetches only what changed since the last, so installs get shorter until the voter can
 //! catch up from the log.
 //!
+//! In a cell of many databases, the small ones of which this voter has no files come first, by a shorter way ([`batch`]).
+//!
 //! # Interruptions
 //!
 //! An error, a stop or a crash can interrupt this at any point. The next try does not fetch a database again that has
@@ -41,6 +43,7 @@
 //! A receiver fetches [`FETCHES_MAX`] databases at once, and a sender sends four. Each has a few messages in memory. Either side times out if it receives nothing, and the leader
 //! tries again.
 
+mod batch;
 mod body;
 mod download;
 mod error;
@@ -68,10 +71,12 @@ use tokio::time::{Instant, timeout};
 use self::error::InstallError;
 use self::fetch::Fetch;
 use super::Databases;
+use super::durability::are_many;
 use super::error::DatabasesError;
 use crate::config::PrimaryConfig;
 use crate::pipeline::DatabaseHandle;
 
+pub(super) use self::batch::INCOMING;
 pub(crate) use self::serve::ImageServer;
 
 /// Databases that are fetched at once.
@@ -91,7 +96,7 @@ impl Installer {
     pub(crate) fn new(databases: Arc<Databases>, config: &PrimaryConfig) -> Self {
         let connector = &databases.context.environment.connector;
         Self {
-            client: PeerClient::new(&config.cluster_secret, connector, FETCHES_MAX),
+            client: PeerClient::new(&config.cluster_secret, connector, batch::DOWNLOADS_MAX),
             via: config.via.clone(),
             databases,
         }
@@ -107,12 +112,13 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let source = &self.route(source);
         self.remove_deleted(manifest, before);
-        let mut ordinary: Vec<_> = manifest
-            .positions
-            .iter()
-            .map(|(id, at)| (*id, *at))
-            .collect();
-        ordinary.retain(|(database, _)| *database != LocalId::CATALOGUE);
+        let ordinary = manifest.positions.iter().map(|(id, at)| (*id, *at));
+        let mut ordinary = Vec::from_iter(ordinary.filter(|(id, _)| *id != LocalId::CATALOGUE));
+        if are_many(ordinary.len()) {
+            for wanted in std::mem::take(&mut ordinary).chunks(batch::BATCH_MAX) {
+                ordinary.extend(self.install_batch(wanted.to_vec(), source).await?);
+            }
+        }
         let install = |database: LocalId, at: Position| async move {
             let is_logged = before.positions.get(&database) == Some(&at);
             ok_if_deleted(self.install_database(database, at, is_logged, source).await)
@@ -229,7 +235,7 @@ impl Installer {
         source: &str,
     ) -> Result<(), InstallError> {
         let asleep = self.databases.asleep(database);
-        if is_logged && asleep.is_some_and(|asleep| covers(asleep.durable, at)) {
+        if asleep.is_some_and(|it| (is_logged || it.is_fetched) && covers(it.durable, at)) {
             return Ok(());
         }
         let intact = self.intact_copy(database).await;
@@ -248,7 +254,7 @@ impl Installer {
 
     /// Returns the local copy once it has applied its queued transactions, unless it is damaged or at no known position.
     async fn intact_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
-        let copy = self.databases.wake(database).await?;
+        let copy = self.databases.visit(database).await?;
         (copy.wait_drained().await && copy.damage().is_none()).then_some(copy)
     }
 }

@@ -91,7 +91,7 @@ async fn image(
     let Ok(permit) = timeout(PERMIT_TIMEOUT, permit).await else {
         return busy("too many images are on their way");
     };
-    let Some(handle) = server.databases.wake(database).await else {
+    let Some(handle) = server.databases.visit(database).await else {
         return if server.databases.is_gone(database) {
             gone_response(database)
         } else {

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods)] // Tests reach files directly.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ fn at(seq: u64, like: Position) -> Position {
 fn manifest(index: u64, positions: &[(LocalId, Position)]) -> Manifest {
     Manifest {
         index: Some(LogIndex(index)),
-        positions: positions.iter().copied().collect::<HashMap<_, _>>(),
+        positions: positions.iter().copied().collect(),
     }
 }
 
@@ -288,7 +288,7 @@ async fn unfinished_images_of_closed_databases_are_removed_unless_they_are_being
         path
     };
     let left = begin_image(OTHER);
-    databases.recover(&HashMap::new()).await.unwrap();
+    databases.recover(&Default::default()).await.unwrap();
     let fetch = Fetch::begin(&receiver.installer, DATABASE, NOWHERE, None);
     let fetch = fetch.await.unwrap();
     let fetched = begin_image(DATABASE);

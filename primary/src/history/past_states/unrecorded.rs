@@ -10,10 +10,10 @@ use tidemark_catalogue::Catalogue;
 use tidemark_catalogue::deletions::Deletion;
 use tidemark_history::HistoryError;
 use tidemark_protocol::{Failure, FailureKind, LocalId, Position, Seq};
+use tidemark_replication::read_whole_catalogue;
 
 use super::PastStates;
 use super::deleted::unreadable;
-use crate::catalogue::read_whole;
 
 /// How many catalogue states are searched for the final name of a database that was created with content.
 const NAMING_WRITES_MAX: usize = 16;
@@ -128,7 +128,7 @@ impl PastStates {
             copy => copy.map_err(unreadable)?,
         };
         let context = &self.databases.context;
-        let read = context.on_sql_thread(move || read_whole(copy.database()));
+        let read = context.on_sql_thread(move || read_whole_catalogue(copy.database()));
         let (_, catalogue) = read.await?.map_err(unreadable)?;
         Ok(Some(catalogue))
     }

@@ -54,6 +54,9 @@ struct Args {
     /// Have each node encrypt its files
     #[arg(long)]
     keys: bool,
+    /// Leave no room for idle databases, so that they close all the time
+    #[arg(long)]
+    little_room: bool,
     /// Also break links halfway, and demand that the nodes serve meanwhile
     #[arg(long)]
     half_broken: bool,
@@ -126,6 +129,7 @@ fn once(seed: u64, args: &Args) -> anyhow::Result<ExitCode> {
         work: args.work.map(Duration::from_secs),
         forgetful: args.forgetful,
         failovers: args.failovers,
+        little_room: args.little_room,
         half_broken: args.half_broken,
         link_fault: args.link_fault.zip(args.victim),
         reads: args.reads || args.cut_holder.is_some(),
@@ -184,6 +188,7 @@ fn several(first: u64, args: &Args) -> anyhow::Result<ExitCode> {
         command.args(args.changes.then_some("--changes"));
         command.args(args.keys.then_some("--keys"));
         command.args(args.half_broken.then_some("--half-broken"));
+        command.args(args.little_room.then_some("--little-room"));
         command.args(args.reads.then_some("--reads"));
         command.arg("--disk-faults").args(&disk_faults);
         for point in &args.broken {

@@ -4,6 +4,7 @@
 //!
 //! This module has three sabotage points (deliberate bugs). Each makes one kind of sync do nothing, as if the product lacked that call.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -146,10 +147,12 @@ impl Disk for SimDisk {
     }
 
     /// Sorted, so that runs do not depend on the real file system's order.
-    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut paths = SystemDisk.list(directory)?;
-        paths.sort_unstable();
-        Ok(paths)
+    fn list(&self, directory: &Path, each: &mut dyn FnMut(&OsStr)) -> io::Result<()> {
+        let mut names = Vec::new();
+        SystemDisk.list(directory, &mut |name| names.push(name.to_owned()))?;
+        names.sort_unstable();
+        names.iter().for_each(|name| each(name));
+        Ok(())
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -191,7 +194,9 @@ impl Disk for SimDisk {
 
     /// Removes one name after the other, so that a power failure can leave some.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        for inner in self.list(path)? {
+        let mut names = Vec::new();
+        self.list(path, &mut |name| names.push(path.join(name)))?;
+        for inner in names {
             match inner.is_dir() {
                 true => self.remove_dir_all(&inner)?,
                 false => self.remove_file(&inner)?,

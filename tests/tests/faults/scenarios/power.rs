@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidemark_tests::{Layout, Load, Lost, Node, PoweredCell, Seed, Workload};
+use tidemark_tests::{Layout, Load, Lost, Node, PoweredCell, Seed, Workload, wait};
 
 use super::segments::{is_reused, with_small_segments, write_until};
 use super::{PATIENCE, PROGRESS, rounds};
@@ -66,6 +66,81 @@ async fn nodes_whose_power_fails_lose_nothing_that_was_acknowledged() {
     eprintln!("lost: {lost:?}");
     assert!(lost.changes > 0, "nothing was lost that was not synced");
     workload.check(&powered.cell, PATIENCE).await;
+    powered.cell.stop().await;
+}
+
+/// A new voter writes many small databases before it syncs any.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_whose_power_fails_while_it_joins_gets_all_databases_whole() {
+    const DATABASES: usize = 110;
+    if !PoweredCell::available() {
+        return;
+    }
+    let seed = Seed::of("a_voter_whose_power_fails_while_it_joins_gets_all_databases_whole");
+    let mut random = seed.stream(0);
+    let layout = Layout {
+        voters: 1,
+        replicas: 0,
+        relays: false,
+    };
+    let mut powered = PoweredCell::start(node_program(), layout).await;
+    let (api, client) = (powered.cell.voters[0].api(), powered.cell.client(0));
+    let fill = |node: &Node, number: usize| {
+        let sql = "CREATE TABLE t(n); INSERT INTO t VALUES (1)";
+        let id = format!("11111111-2222-4333-8444-{number:012}");
+        let query = node.api().query(&format!("tenant-{number}"), sql);
+        query.header("tidemark-request-id", &id).ok()
+    };
+    for number in 0..=DATABASES {
+        api.create(&format!("tenant-{number}")).await;
+        fill(&powered.cell.voters[0], number).await;
+    }
+    // An erasure purges the log, so the new voter needs a snapshot.
+    let last = format!("tenant-{DATABASES}");
+    client.erase_database(&last, None).await.expect("erase");
+    let purged = async || {
+        api.metric("tidemark_log_purged_index")
+            .await
+            .expect("metrics")
+    };
+    let is_purged = async || purged().await.filter(|it| *it > 2.0 * DATABASES as f64);
+    wait::until("the log is purged", PATIENCE, is_purged).await;
+
+    powered.join();
+    let folder = powered.cell.voters[1].data().join("databases");
+    let count = |is_incoming: bool| {
+        let all = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+        let all = all.filter(|it| it.path().extension().is_some() == is_incoming);
+        all.count()
+    };
+    // The power fails while the copies arrive, when the first has its name, and when all have.
+    for (is_incoming, least) in [
+        (true, random.usize(1..DATABASES / 2)),
+        (false, 2),
+        (false, DATABASES),
+    ] {
+        let has_come = async || (count(is_incoming) >= least).then_some(());
+        wait::until("the copies arrive", PATIENCE, has_come).await;
+        let lost = powered.fail(1, &mut random);
+        eprintln!("lost: {lost:?}");
+        powered.cell.voters[1].start();
+    }
+    powered.cell.all_vote(PATIENCE).await;
+    powered.cell.verified(PATIENCE).await;
+    let joined = &powered.cell.voters[1];
+    let damaged = joined
+        .api()
+        .metric("tidemark_primary_damaged_databases_total")
+        .await;
+    assert_eq!((damaged.expect("metrics"), count(true)), (Some(0.0), 0));
+
+    // The new voter also knows which requests have taken effect.
+    assert!(powered.cell.remove(0).await.status.success());
+    powered.cell.mark_removed(0);
+    for number in 0..DATABASES {
+        let retry = fill(&powered.cell.voters[1], number).await;
+        assert_eq!(retry.header("tidemark-repeated"), Some("true"));
+    }
     powered.cell.stop().await;
 }
 

@@ -35,7 +35,9 @@ fn voter(records: &[Record]) -> TempDir {
     let home = TempDir::new().unwrap();
     let chain = Manifest {
         index: Some(LogIndex(0)),
-        positions: [(LocalId::CATALOGUE, transaction(1, 1).header().base)].into(),
+        positions: [(LocalId::CATALOGUE, transaction(1, 1).header().base)]
+            .into_iter()
+            .collect(),
     };
     std::fs::write(home.path().join("chain"), chain.encode()).unwrap();
     let mut bytes = Vec::new();

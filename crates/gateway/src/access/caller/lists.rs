@@ -1,15 +1,22 @@
 //! Filters the node's lists down to the entries that the caller may see.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
+use futures_util::{Stream, stream};
 use tidemark_protocol::cluster::{ClusterMap, CommitScope};
 use tidemark_protocol::node::{
-    DatabaseList, DeletedDatabase, FirstAnswer, ListDatabases, NodeStatus, Outcome, RevokedToken,
+    DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases, Outcome,
+    RevokedToken,
 };
-use tidemark_protocol::{DatabaseId, Failure, RequestId, Right, Rights};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, RequestId, Right, Rights};
+use tokio::task::yield_now;
 
 use super::{Caller, Permissions};
 use crate::http::options::RequestOptions;
+
+/// The node is asked for this many databases at a time.
+const PIECE: usize = 10_000;
 
 impl Caller<'_> {
     /// Lists only the databases on which the request has some permission.
@@ -17,21 +24,32 @@ impl Caller<'_> {
         if self.sees_all() {
             return self.guard.node.databases(list).await;
         }
-        let all = ListDatabases {
-            name: list.name,
-            offset: 0,
-            limit: u64::MAX,
+        let only = match &self.permissions {
+            Ok(Permissions::Granted(grants)) => grants.names(),
+            Ok(_) | Err(_) => None,
         };
-        let mut databases = self.guard.node.databases(all).await?.databases;
-        databases.retain(|it| self.rights_of(it.uuid, || Cow::Borrowed(&it.name)) != Rights::NONE);
-        let total = databases.len() as u64;
-        let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let databases = databases.into_iter();
-        let page = databases.skip(count(list.offset)).take(count(list.limit));
-        Ok(DatabaseList {
-            databases: page.collect(),
-            total,
-        })
+        let mut wanted = ListDatabases {
+            only: only.map(|names| names.into_iter().map(str::to_owned).collect()),
+            offset: 0,
+            limit: PIECE as u64,
+            ..list
+        };
+        let (mut databases, mut total) = (Vec::new(), 0);
+        loop {
+            let piece = self.guard.node.databases(wanted.clone()).await?.databases;
+            wanted.after = piece.get(PIECE - 1).map(|last| last.name.clone());
+            for database in piece {
+                if self.rights_of(database.uuid, || Cow::Borrowed(&database.name)) != Rights::NONE {
+                    let is_on_page = total >= list.offset && total - list.offset < list.limit;
+                    databases.extend(is_on_page.then_some(database));
+                    total += 1;
+                }
+            }
+            if wanted.after.is_none() {
+                return Ok(DatabaseList { databases, total });
+            }
+            yield_now().await;
+        }
     }
 
     /// Returns the stored answer to a retried request, if the caller has the permission that the first attempt required.
@@ -85,12 +103,53 @@ impl Caller<'_> {
         self.require_id(name_or_id, options)
     }
 
-    /// Returns the node's status, without the databases on which the request has no permission.
-    pub async fn status(&self) -> NodeStatus {
-        let mut status = self.guard.node.status().await;
-        let databases = &mut status.databases;
-        databases.retain(|database| self.rights(database.uuid) != Rights::NONE);
-        status
+    /// Returns the status of up to `limit` databases after `after`, of those on which the request has a permission.
+    pub async fn statuses(
+        &self,
+        mut after: Option<LocalId>,
+        limit: usize,
+    ) -> Vec<(LocalId, DatabaseStatus)> {
+        let mut found = Vec::new();
+        while found.len() < limit {
+            let mut piece = self.guard.node.statuses(after, PIECE).await;
+            after = piece.get(PIECE - 1).map(|(place, _)| *place);
+            piece.retain(|(_, status)| self.rights(status.uuid) != Rights::NONE);
+            found.append(&mut piece);
+            if after.is_none() {
+                break;
+            }
+            yield_now().await;
+        }
+        found.truncate(limit);
+        found
+    }
+
+    /// Like [`Self::statuses`], for all databases after `after`. The permissions are checked now. Each piece is read when the stream
+    /// reaches it, so a million databases take little memory.
+    pub async fn later_statuses(
+        &self,
+        after: LocalId,
+    ) -> impl Stream<Item = Vec<DatabaseStatus>> + Send + use<> {
+        let mut allowed = Vec::new();
+        loop {
+            let piece = self
+                .statuses(allowed.last().copied().or(Some(after)), PIECE)
+                .await;
+            allowed.extend(piece.iter().map(|(place, _)| *place));
+            if piece.len() < PIECE {
+                break;
+            }
+        }
+        let state = (Arc::clone(&self.guard.node), allowed, Some(after));
+        stream::unfold(state, async |(node, allowed, after)| {
+            let piece = node.statuses(Some(after?), PIECE).await;
+            let after = piece.get(PIECE - 1).map(|(place, _)| *place);
+            let piece = piece
+                .into_iter()
+                .filter(|(place, _)| allowed.binary_search(place).is_ok());
+            let piece = piece.map(|(_, status)| status).collect();
+            Some((piece, (node, allowed, after)))
+        })
     }
 
     /// Builds the map of the cluster. `url` is this node's URL.
