@@ -449,7 +449,7 @@ async fn lists_and_status_show_what_is_the_tokens_business() {
         let status = status.header("authorization", &token(databases));
         let status = status.await.result();
         let shown = status["databases"].as_array().unwrap().len();
-        assert_eq!(shown, usize::from(names == ["shop"]), "{databases}");
+        assert_eq!(shown, names.len(), "{databases}");
     }
 }
 
