@@ -8,7 +8,7 @@ use tidemark_protocol::{CompactMap, LocalId, Position};
 use super::Databases;
 use super::error::DatabasesError;
 
-/// A start looks at the files of this many databases, the oldest, because each costs some reads of the disk. Of the others, a large one
+/// A start looks at the files of this many databases, because each costs some reads of the disk. Of the others, a large one
 /// without current hashes is read at its first use, and an unfinished image stays until the next fetch of its database.
 const EXAMINED_MAX: usize = 4096;
 
