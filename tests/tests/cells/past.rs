@@ -438,11 +438,14 @@ async fn past_outlives_a_recovery_between_two_moves_and_an_abandoned_state_stays
             .await
             .expect("run cp"),
     );
+    // The home is down meanwhile. The cell may still commit the end of the move, and if the home had seen that, it would stop the copy.
+    cluster.kill_cell(0);
     cluster.start_cell(1).await;
-    let abandoned = Mark::write(&api, 99).await;
+    let abandoned = Mark::write(&cluster.api(1).await, 99).await;
     cluster.kill_cell(1);
     std::fs::remove_dir_all(&disk).expect("remove the disk");
     std::fs::rename(&copy, &disk).expect("put the copy back");
+    cluster.start_cell(0).await;
     cluster.start_cell(1).await;
     travel(&cluster, &[], &mut marks).await;
     cluster.recover(1, TWO[1].0).await;
