@@ -157,7 +157,11 @@ impl Primary {
             installer,
         );
         let connector = Arc::clone(&environment.connector);
-        let transport = HttpTransport::new(&config.cluster_secret, config.via.clone(), connector);
+        let (via, delta_bytes) = (
+            config.via.clone(),
+            environment.budget.log_cache_bytes.size(),
+        );
+        let transport = HttpTransport::new(&config.cluster_secret, via, connector, delta_bytes);
         let votes = transport.client();
         let starting = Consensus::start(group, disk, Arc::new(transport), machine);
         let started = environment.consensus_runtime.run(starting).await;

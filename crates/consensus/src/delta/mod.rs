@@ -42,6 +42,8 @@ const ANSWER_BYTES_AT: usize = 104;
 const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The most pages that an encoder or decoder caches, for all databases together: 32 MiB.
 const SLOTS_MAX: usize = 8192;
+/// An encoder uses at least so many, however little memory its node has.
+const SLOTS_MIN: usize = 1024;
 /// The flag in a slot number that makes the decoder clear the slot first.
 const RESET: usize = 1 << 15;
 
@@ -87,8 +89,8 @@ impl Delta {
 }
 
 /// Turns records into deltas. It copies pages, so it keeps no record alive.
-#[derive(Default)]
 pub(crate) struct Encoder {
+    slots_max: usize,
     numbers: HashMap<Key, usize>,
     slots: Vec<(Key, Vec<u8>)>,
     /// The slot to evict next, in round-robin order.
@@ -103,7 +105,23 @@ enum Key {
     Answer(LocalId, usize),
 }
 
+impl Default for Encoder {
+    fn default() -> Self {
+        Self::within(usize::MAX)
+    }
+}
+
 impl Encoder {
+    /// Returns an encoder that caches about so many bytes of pages. That also bounds its decoder.
+    pub(crate) fn within(bytes: usize) -> Self {
+        Self {
+            slots_max: (bytes / PAGE_SIZE).clamp(SLOTS_MIN, SLOTS_MAX),
+            numbers: HashMap::new(),
+            slots: Vec::new(),
+            next: 0,
+        }
+    }
+
     /// Encodes a transaction as a delta, if it has pages and fits one entry. Every returned delta must reach the decoder.
     pub(crate) fn encode(&mut self, payload: &StoredPayload) -> Option<Delta> {
         let EntryPayload::Normal(Proposal::Whole(Command::Transaction(record))) = &payload.0 else {
@@ -141,7 +159,7 @@ impl Encoder {
     /// Empties the next slot for `key`, and returns its number.
     fn reset(&mut self, key: Key) -> usize {
         let number = self.next;
-        self.next = (number + 1) % SLOTS_MAX;
+        self.next = (number + 1) % self.slots_max;
         match self.slots.get_mut(number) {
             Some((held, bytes)) => {
                 self.numbers.remove(&std::mem::replace(held, key));

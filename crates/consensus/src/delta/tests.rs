@@ -110,15 +110,19 @@ fn changed_and_moved_rows_cost_little_more_than_the_change() {
 
 #[test]
 fn many_databases_share_a_bounded_number_of_slots() {
+    // The second encoder takes over from the first, as after a restart with more memory.
     let mut pair = Pair::default();
-    let (mut busy, database) = (0, |n: u64| u128::from(n + 9).to_le_bytes());
-    for seq in 0..5000 {
-        pair.check(&update(LocalId::from_bytes(database(seq % 4500)), seq, 1));
-        busy += pair.check(&update(LocalId::CATALOGUE, seq, 1));
+    for (bytes, slots, busy_max) in [(4 << 20, 1024, 160), (1 << 30, SLOTS_MAX, 140)] {
+        pair.0 = Encoder::within(bytes);
+        let (mut busy, database) = (0, |n: u64| u128::from(n + 9).to_le_bytes());
+        for seq in 0..5000 {
+            pair.check(&update(LocalId::from_bytes(database(seq % 4500)), seq, 1));
+            busy += pair.check(&update(LocalId::CATALOGUE, seq, 1));
+        }
+        let held = [pair.0.numbers.len(), pair.0.slots.len(), pair.1.slots.len()];
+        assert_eq!(held, [slots; 3]);
+        assert!(busy < 5000 * busy_max, "{busy} bytes");
     }
-    let held = [pair.0.numbers.len(), pair.0.slots.len(), pair.1.slots.len()];
-    assert_eq!(held, [SLOTS_MAX; 3]);
-    assert!(busy < 5000 * 140, "{busy} bytes");
 }
 
 #[test]

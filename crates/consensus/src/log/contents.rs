@@ -102,6 +102,7 @@ impl Contents {
     pub(super) fn new(options: LogOptions, begins: u64) -> Self {
         Self {
             cached_bytes: Reservation::empty(options.cache.clone(), Holder::NODE),
+            encoder: Encoder::within(options.cache.size()),
             options,
             state: LogState::default(),
             entries: VecDeque::new(),
@@ -114,7 +115,6 @@ impl Contents {
             deltas_end: begins,
             dropped_at: begins,
             whole: DecodedOffsets::default(),
-            encoder: Encoder::default(),
             changes: Changes::default(),
         }
     }
@@ -228,7 +228,7 @@ impl Contents {
     }
 
     fn close_segment(&mut self) {
-        self.encoder = Encoder::default();
+        self.encoder = Encoder::within(self.options.cache.size());
         self.whole.open = self.whole.end;
         self.closed.push_back(ClosedSegment {
             begins: std::mem::replace(&mut self.open, self.end),

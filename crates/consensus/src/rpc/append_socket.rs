@@ -28,6 +28,7 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::late_commit::LATE_COMMITS_HEADER;
+use crate::delta::Encoder;
 use crate::error::RpcError;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::{Channel, Consensus};
@@ -52,6 +53,7 @@ pub(crate) async fn open(
     connector: &dyn Connector,
     base: &str,
     headers: HeaderMap,
+    encoder: Encoder,
 ) -> Result<Channel, String> {
     let described = |error: &dyn std::error::Error| with_causes(error);
     // http becomes ws, https becomes wss.
@@ -88,7 +90,7 @@ pub(crate) async fn open(
         .headers()
         .get(DELTAS_HEADER.0)
         .is_some_and(|it| it == DELTAS_HEADER.1);
-    let owned = reads_deltas.then(Arc::default);
+    let owned = reads_deltas.then(|| Arc::new(encoder.into()));
     let encoder = owned.as_ref().map(Arc::downgrade).unwrap_or_default();
     tokio::spawn(eager(async move {
         forward_messages(socket, outgoing, incoming).await;

@@ -24,6 +24,7 @@ use tidemark_protocol::headers::{INCARNATION, VOTER};
 use tokio::time::timeout;
 
 use super::append_socket;
+use crate::delta::Encoder;
 use crate::{Channel, Member, Transport, TransportError};
 
 /// The path to which voters post their messages.
@@ -42,6 +43,7 @@ pub struct HttpTransport {
     secret: ClusterSecret,
     /// Base URLs that replace the addresses in the membership.
     via: HashMap<NodeId, String>,
+    delta_bytes: usize,
     lost: Arc<UnreachableVoters>,
 }
 
@@ -50,17 +52,20 @@ pub struct HttpTransport {
 struct UnreachableVoters(Mutex<HashSet<NodeId>>);
 
 impl HttpTransport {
-    /// `via` has other base URLs for voters whose address in the membership does not work from this node.
+    /// `via` has other base URLs for voters whose address in the membership does not work from this node. Each connection
+    /// for appends caches up to `delta_bytes` of pages at both its ends.
     pub fn new(
         secret: &ClusterSecret,
         via: HashMap<NodeId, String>,
         connector: Arc<dyn Connector>,
+        delta_bytes: usize,
     ) -> Self {
         Self {
             client: PeerClient::new(secret, &connector, IDLE_CONNECTIONS_MAX),
             connector,
             secret: secret.clone(),
             via,
+            delta_bytes,
             lost: Arc::default(),
         }
     }
@@ -99,9 +104,13 @@ impl Transport for HttpTransport {
         let connector = Arc::clone(&self.connector);
         let lost = Arc::clone(&self.lost);
         let address = member.address.clone();
+        let encoder = Encoder::within(self.delta_bytes);
         Box::pin(async move {
-            let opened =
-                timeout(within, append_socket::open(&*connector, &base_url, headers)).await;
+            let opened = timeout(
+                within,
+                append_socket::open(&*connector, &base_url, headers, encoder),
+            )
+            .await;
             let opened = opened.unwrap_or_else(|late| Err(late.to_string()));
             let opened = opened.map_err(|reason| TransportError {
                 node,
