@@ -9,21 +9,18 @@
 //! So a folder with a database's name is whole, whenever the power fails. The next start removes the other folders. The new names
 //! are synced before any manifest is saved.
 
-use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-use futures_util::{StreamExt, stream};
+use bytes::Bytes;
 use tidemark_consensus::EncodedTable;
 use tidemark_engine::SmallCopy;
 use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, PAGE_SIZE, Position, Seq};
-use tidemark_replication::stream::SourceMessage;
 
-use super::body::Piece;
-use super::download::Download;
+use super::download::{Download, Part};
 use super::error::InstallError;
-use super::{Installer, check_covers};
+use super::{Installer, check_covers, run_until_failure};
 use crate::databases::error::{DatabasesError, io_error};
 use crate::databases::removal::remove_directory;
 use crate::databases::replacement::CopyReservation;
@@ -35,8 +32,8 @@ pub(in crate::databases) const INCOMING: &str = "incoming";
 pub(super) const BATCH_MAX: usize = 512;
 /// Databases that are received at once. The peer sends no more, and refuses a request that has waited for long.
 pub(super) const DOWNLOADS_MAX: usize = 4;
-/// A larger database is left to a fetch, which resumes after a broken connection.
-const BYTES_MAX: u64 = 1 << 20;
+/// A database with more bytes of pages or of request ids is left to a fetch, which resumes after a broken connection.
+const BYTES_MAX: usize = 1 << 20;
 
 /// A database in its folder `ID.incoming`.
 struct Incoming {
@@ -64,17 +61,10 @@ impl Installer {
         source: &str,
     ) -> Result<Vec<(LocalId, Position)>, InstallError> {
         let databases = &self.databases;
-        let has_failed = &AtomicBool::new(false);
-        // After a failure, start no further download, but keep what has arrived.
-        let mut downloads = stream::iter(wanted.clone())
-            .take_while(|_| ready(!has_failed.load(Ordering::Relaxed)))
-            .map(|(database, at)| self.receive(database, at, source))
-            .buffer_unordered(DOWNLOADS_MAX);
-        let (mut received, mut outcome) = (Vec::new(), Ok(()));
-        while let Some(download) = downloads.next().await {
-            has_failed.fetch_or(download.is_err(), Ordering::Relaxed);
-            outcome = outcome.and(download.map(|incoming| received.extend(incoming)));
-        }
+        let receive = |(database, at)| self.receive(database, at, source);
+        // After a failure, keep what has arrived.
+        let (received, outcome) = run_until_failure(wanted.clone(), DOWNLOADS_MAX, receive).await;
+        let received = Vec::from_iter(received.into_iter().flatten());
         if !received.is_empty() {
             // The work continues if the caller is dropped.
             let placed = tokio::spawn(Arc::clone(databases).put_batch_in_place(received));
@@ -102,35 +92,26 @@ impl Installer {
         else {
             return Ok(None);
         };
-        let unexpected = |part| InstallError::Unexpected { database, part };
-        let (mut copy, mut target, mut table) = (SmallCopy::default(), None, None);
-        while let Some(piece) = download.next().await? {
-            match piece {
-                Piece::Message(
-                    SourceMessage::Heartbeat { .. } | SourceMessage::ImageEnd { .. },
-                ) => {}
-                Piece::Message(SourceMessage::Pages { pages, .. }) => {
-                    pages
-                        .iter()
-                        .for_each(|(page, image)| copy.receive(page, image));
+        download.limit_requests(BYTES_MAX);
+        let (mut copy, mut pages, mut table) = (SmallCopy::default(), 0, Bytes::new());
+        loop {
+            match download.next().await {
+                Ok(Some(Part::Begin { page_count, .. })) => pages = page_count,
+                Ok(Some(Part::Pages(pages))) => {
+                    for (page, image) in pages.iter() {
+                        copy.receive(page, image);
+                    }
                 }
-                Piece::Message(SourceMessage::ImageBegin {
-                    database: of,
-                    position,
-                    page_count,
-                    ..
-                }) if of == database && target.is_none() => target = Some((position, page_count)),
-                Piece::Message(message) => return Err(unexpected(format!("{message:?}"))),
-                Piece::Requests(bytes) => table = Some(bytes),
+                Ok(Some(Part::Requests(bytes))) => table = bytes,
+                Ok(None) => break,
+                Err(InstallError::Requests { .. }) => return Ok(None),
+                Err(error) => return Err(error),
             }
-            let announced = target.map_or(0, |(_, pages)| u64::from(pages) * PAGE_SIZE as u64);
-            if announced.max(copy.bytes()) > BYTES_MAX {
+            if (u64::from(pages) * PAGE_SIZE as u64).max(copy.bytes()) > BYTES_MAX as u64 {
                 return Ok(None);
             }
         }
-        let ((position, pages), table) = target
-            .zip(table)
-            .ok_or_else(|| unexpected("end".to_owned()))?;
+        let position = download.position()?;
         check_covers(database, position, at)?;
         let folder = databases.directory(database).with_extension(INCOMING);
         let write = move || {

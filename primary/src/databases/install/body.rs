@@ -38,6 +38,7 @@ pub(super) struct ImageParser {
     buffer: BytesMut,
     /// This is `Some` after the image's end, with the length of the table once that is known.
     table: Option<Option<usize>>,
+    pub(super) table_bytes_max: usize,
     complete: bool,
 }
 
@@ -54,6 +55,7 @@ impl ImageParser {
             database,
             buffer: BytesMut::new(),
             table: None,
+            table_bytes_max: TABLE_BYTES_MAX,
             complete: false,
         }
     }
@@ -93,7 +95,7 @@ impl ImageParser {
         if self.table == Some(None) && self.buffer.len() >= LENGTH_BYTES {
             let bytes = self.buffer.get_u64_le();
             let length = usize::try_from(bytes).unwrap_or(usize::MAX);
-            if length > TABLE_BYTES_MAX {
+            if length > self.table_bytes_max {
                 return Err(InstallError::Requests { database, bytes });
             }
             self.table = Some(Some(length));

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use tidemark_net::{Answer, PeerClient};
 use tidemark_protocol::{LocalId, Position, with_causes};
+use tidemark_replication::stream::{Pages, SourceMessage};
 use tokio::time::timeout;
 
 use super::body::{ImageParser, Piece};
@@ -20,11 +21,24 @@ const BYTES_PER_MS_MIN: u64 = 125;
 /// The most bytes kept from the body of an error response.
 const REASON_BYTES_MAX: usize = 1024;
 
+/// A part of an image.
+pub(super) enum Part {
+    /// The position and the size of the database. Pages may come before and after this.
+    Begin {
+        position: Position,
+        page_count: u32,
+    },
+    Pages(Pages),
+    /// The request table, which comes last.
+    Requests(Bytes),
+}
+
 /// A database image that is being downloaded from a peer.
 pub(super) struct Download {
     database: LocalId,
     response: Answer,
     pieces: ImageParser,
+    position: Option<Position>,
 }
 
 impl Download {
@@ -67,6 +81,7 @@ impl Download {
                 database,
                 response,
                 pieces: ImageParser::of(database),
+                position: None,
             }));
         }
         // A bare 410 could come from any server. Trust it only if its header names the deleted database.
@@ -90,8 +105,54 @@ impl Download {
         })
     }
 
-    /// Returns the next piece, or `None` after the last one of a whole image.
-    pub(super) async fn next(&mut self) -> Result<Option<Piece>, InstallError> {
+    /// Makes the download fail with [`InstallError::Requests`] if the request table is larger than this.
+    pub(super) fn limit_requests(&mut self, bytes: usize) {
+        self.pieces.table_bytes_max = bytes;
+    }
+
+    /// Returns the next part, or `None` after the last one of a whole image.
+    pub(super) async fn next(&mut self) -> Result<Option<Part>, InstallError> {
+        while let Some(piece) = self.next_piece().await? {
+            match piece {
+                Piece::Message(SourceMessage::Heartbeat { .. }) => {}
+                Piece::Message(SourceMessage::ImageEnd { database })
+                    if database == self.database => {}
+                Piece::Message(SourceMessage::Pages { database, pages })
+                    if database == self.database =>
+                {
+                    return Ok(Some(Part::Pages(pages)));
+                }
+                Piece::Message(SourceMessage::ImageBegin {
+                    database,
+                    term: _,
+                    position,
+                    page_count,
+                }) if database == self.database && self.position.is_none() => {
+                    self.position = Some(position);
+                    return Ok(Some(Part::Begin {
+                        position,
+                        page_count,
+                    }));
+                }
+                Piece::Message(message) => return Err(self.unexpected(format!("{message:?}"))),
+                Piece::Requests(table) => return Ok(Some(Part::Requests(table))),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the position of an image that has ended.
+    pub(super) fn position(&self) -> Result<Position, InstallError> {
+        self.position
+            .ok_or_else(|| self.unexpected("end".to_owned()))
+    }
+
+    fn unexpected(&self, part: String) -> InstallError {
+        let database = self.database;
+        InstallError::Unexpected { database, part }
+    }
+
+    async fn next_piece(&mut self) -> Result<Option<Piece>, InstallError> {
         let database = self.database;
         loop {
             if let Some(piece) = self.pieces.next()? {

@@ -12,10 +12,8 @@ use bytes::Bytes;
 use tidemark_consensus::{EncodedTable, RequestTable};
 use tidemark_engine::{AssemblyError, Image, ImageReceiver, OldPages, Prepared};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Transaction, with_causes};
-use tidemark_replication::stream::SourceMessage;
 
-use super::body::Piece;
-use super::download::Download;
+use super::download::{Download, Part};
 use super::error::InstallError;
 use super::{Installer, has_reached, persist};
 use crate::databases::error::DatabasesError;
@@ -121,15 +119,9 @@ impl<'a> Fetch<'a> {
             self.installer.databases.remove(database);
             return Err(DatabasesError::Gone { database }.into());
         };
-        let unexpected = |part| InstallError::Unexpected { database, part };
-        let mut target = None;
-        while let Some(piece) = download.next().await? {
-            match piece {
-                Piece::Message(SourceMessage::Heartbeat { .. }) => {}
-                Piece::Message(SourceMessage::Pages {
-                    database: of,
-                    pages,
-                }) if of == database => {
+        while let Some(part) = download.next().await? {
+            match part {
+                Part::Pages(pages) => {
                     self.fetched += pages.iter().count() as u64;
                     self.with_receiver(move |receiver| {
                         for (page, image) in pages.iter() {
@@ -140,22 +132,18 @@ impl<'a> Fetch<'a> {
                     })
                     .await?;
                 }
-                Piece::Message(SourceMessage::ImageBegin {
-                    database: of,
-                    term: _,
+                Part::Begin {
                     position,
                     page_count,
-                }) if of == database && target.is_none() => {
-                    (target, self.page_count) = (Some(position), page_count);
+                } => {
+                    self.page_count = page_count;
                     self.with_receiver(move |receiver| receiver.begin(position, page_count))
                         .await?;
                 }
-                Piece::Message(SourceMessage::ImageEnd { database: of }) if of == database => {}
-                Piece::Message(message) => return Err(unexpected(format!("{message:?}"))),
-                Piece::Requests(table) => self.add_requests(table).await?,
+                Part::Requests(table) => self.add_requests(table).await?,
             }
         }
-        target.ok_or_else(|| unexpected("end".to_owned()))
+        download.position()
     }
 
     /// Returns the hashes of the pages that need not be sent.

@@ -58,10 +58,10 @@ mod tests;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tidemark_consensus::{Consensus, Manifest};
 use tidemark_engine::genesis_position;
 use tidemark_net::PeerClient;
@@ -119,26 +119,13 @@ impl Installer {
                 ordinary.extend(self.install_batch(wanted.to_vec(), source).await?);
             }
         }
-        let install = |database: LocalId, at: Position| async move {
+        let install = |(database, at): (LocalId, Position)| async move {
             let is_logged = before.positions.get(&database) == Some(&at);
             ok_if_deleted(self.install_database(database, at, is_logged, source).await)
         };
-        let has_failed = AtomicBool::new(false);
-        // After a failure, start no new fetch but await the running ones: none may still run when applying the log resumes.
-        stream::iter(ordinary)
-            .map(async |(database, at)| {
-                if has_failed.load(Ordering::Relaxed) {
-                    return Ok(());
-                }
-                let installed = install(database, at).await;
-                has_failed.fetch_or(installed.is_err(), Ordering::Relaxed);
-                installed
-            })
-            .buffer_unordered(FETCHES_MAX)
-            .fold(Ok(()), async |first, next| first.and(next))
-            .await?;
+        run_until_failure(ordinary, FETCHES_MAX, install).await.1?;
         if let Some(at) = manifest.positions.get(&LocalId::CATALOGUE) {
-            install(LocalId::CATALOGUE, *at).await?;
+            install((LocalId::CATALOGUE, *at)).await?;
         }
         self.databases.begin_at(manifest);
         Ok(())
@@ -256,6 +243,27 @@ impl Installer {
     async fn intact_copy(&self, database: LocalId) -> Option<Arc<DatabaseHandle>> {
         let copy = self.databases.visit(database).await?;
         (copy.wait_drained().await && copy.damage().is_none()).then_some(copy)
+    }
+}
+
+/// Fetches up to `at_once` databases at a time. Returns what the fetches that succeeded gave, and the first failure. After a failure it
+/// starts no more, but awaits the running ones: none may still run when applying the log resumes.
+async fn run_until_failure<T, F: Future<Output = Result<T, InstallError>>>(
+    wanted: Vec<(LocalId, Position)>,
+    at_once: usize,
+    fetch: impl Fn((LocalId, Position)) -> F,
+) -> (Vec<T>, Result<(), InstallError>) {
+    let (mut wanted, mut running) = (wanted.into_iter(), FuturesUnordered::new());
+    let (mut fetched, mut outcome) = (Vec::new(), Ok(()));
+    loop {
+        if outcome.is_ok() {
+            let room = at_once - running.len();
+            running.extend(wanted.by_ref().take(room).map(&fetch));
+        }
+        let Some(result) = running.next().await else {
+            return (fetched, outcome);
+        };
+        outcome = outcome.and(result.map(|it| fetched.push(it)));
     }
 }
 
