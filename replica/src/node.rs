@@ -119,16 +119,6 @@ impl Lists for Replica {
             .unwrap_or_default()
     }
 
-    async fn status(&self) -> NodeStatus {
-        let all = self.statuses(None, usize::MAX).await.into_iter();
-        let mut databases = Vec::from_iter(all.map(|(_, status)| status));
-        databases.sort_by_key(|status| status.uuid);
-        NodeStatus {
-            databases,
-            ..self.summary().await
-        }
-    }
-
     async fn statuses(
         &self,
         after: Option<LocalId>,

@@ -42,6 +42,7 @@ use crate::pipeline::{DatabaseHandle, HighestProposed, PipelineContext};
 
 pub(crate) use self::install::{ImageServer, Installer};
 pub(crate) use self::repair::Repairer;
+pub(crate) use self::table::Row;
 
 pub use self::error::DatabasesError;
 pub(crate) use self::install::fuzzing;
@@ -207,18 +208,18 @@ impl Databases {
         self.slots.read().handles().cloned().collect()
     }
 
-    /// Describes the databases after `after`, in the order of their ids. `describe` gets the handle of an open database, or the position
-    /// of a closed one. It runs under the table's lock, which is released now and then.
+    /// Describes the databases after `after`, in the order of their ids. `describe` runs under the table's lock, which is released
+    /// now and then.
     pub(crate) fn walk<T>(
         &self,
         mut after: Option<LocalId>,
-        describe: impl Fn(LocalId, Result<&Arc<DatabaseHandle>, Position>) -> Option<T>,
+        describe: impl Fn(LocalId, Row<'_>) -> Option<T>,
     ) -> impl Iterator<Item = T> {
         let pieces = std::iter::from_fn(move || {
             let (slots, mut last) = (self.slots.read(), None);
             let rows = slots.after(after).take(ROWS_AT_ONCE);
             let rows = rows.inspect(|(database, _)| last = Some(*database));
-            let piece = Vec::from_iter(rows.filter_map(|(id, state)| describe(id, state)));
+            let piece = Vec::from_iter(rows.filter_map(|(id, row)| describe(id, row)));
             after = Some(last?);
             Some(piece)
         });

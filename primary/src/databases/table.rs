@@ -14,6 +14,14 @@ pub(super) enum DatabaseState {
     Asleep(Asleep),
 }
 
+/// What a loop over all databases sees of one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Row<'a> {
+    Open(&'a Arc<DatabaseHandle>),
+    /// The files are closed at this position.
+    Asleep(Position),
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asleep {
     /// The position that is durable in the files, or will be before the next manifest is saved. Later commits are in the Raft log, whose replay opens the database.
@@ -70,14 +78,13 @@ impl Table {
         is_closed.then(|| self.rows.get(&database).copied())?
     }
 
-    /// Returns the databases after `after`, in the order of their ids. Each has its handle if it is open, and otherwise its position.
-    pub(super) fn after(
-        &self,
-        after: Option<LocalId>,
-    ) -> impl Iterator<Item = (LocalId, Result<&Arc<DatabaseHandle>, Position>)> {
+    /// Returns the databases after `after`, in the order of their ids.
+    pub(super) fn after(&self, after: Option<LocalId>) -> impl Iterator<Item = (LocalId, Row<'_>)> {
         let skipped = after.map_or(0, |after| self.rows.count_through(&after));
-        let rows = self.rows.iter_from(skipped);
-        rows.map(|(id, row)| (*id, self.open.get(id).ok_or(row.durable)))
+        self.rows.iter_from(skipped).map(|(id, row)| {
+            let open = self.open.get(id);
+            (*id, open.map_or(Row::Asleep(row.durable), Row::Open))
+        })
     }
 
     /// Returns the open databases, and a snapshot of all rows.

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::past_states::copy_routes;
 use crate::config::PrimaryConfig;
+use crate::databases::Row;
 use crate::error::PrimaryError;
 use crate::pipeline::DatabaseHandle;
 
@@ -144,9 +145,9 @@ impl Databases for PastStates {
     }
 
     fn positions(&self) -> Vec<(LocalId, Position)> {
-        let all = self.databases.walk(None, |database, state| {
-            let position = state.map_or_else(Some, |open| open.database().position());
-            Some((database, position?))
+        let all = self.databases.walk(None, |database, row| match row {
+            Row::Open(handle) => Some((database, handle.database().position()?)),
+            Row::Asleep(position) => Some((database, position)),
         });
         all.collect()
     }

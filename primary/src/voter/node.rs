@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Primary;
 use crate::catalogue::describe;
+use crate::databases::Row;
 use crate::failures::{shut_down, within};
 use crate::leader::{Leader, LeaderError, Pending};
 use crate::leader_tracker::OUTAGE_RETRY_DELAY;
@@ -160,22 +161,14 @@ impl Lists for Primary {
         })
     }
 
-    async fn status(&self) -> NodeStatus {
-        let all = self.statuses(None, usize::MAX).await.into_iter();
-        NodeStatus {
-            databases: all.map(|(_, status)| status).collect(),
-            ..self.summary().await
-        }
-    }
-
     async fn statuses(
         &self,
         after: Option<LocalId>,
         limit: usize,
     ) -> Vec<(LocalId, DatabaseStatus)> {
         let catalogue = self.catalogue.get();
-        let all = self.databases.walk(after, |id, state| match state {
-            Ok(handle) => {
+        let all = self.databases.walk(after, |id, row| match row {
+            Row::Open(handle) => {
                 let position = handle.database().position();
                 Some((
                     id,
@@ -183,7 +176,7 @@ impl Lists for Primary {
                     handle.damage(),
                 ))
             }
-            Err(position) => Some((id, position, None)),
+            Row::Asleep(position) => Some((id, position, None)),
         });
         let listed = all.filter_map(|(id, position, damaged)| {
             let (uuid, name) = match catalogue.as_ref().and_then(|known| known.get(id)) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_primary::{Primary, PrimaryConfig};
-use tidemark_protocol::{DatabaseId, FailureKind, Incarnation, Lists, NodeId, ReadContract, Value};
+use tidemark_protocol::{
+    DatabaseId, FailureKind, Incarnation, Lists, Node, NodeId, ReadContract, Value,
+};
 
 use crate::calls::Operations;
 use crate::harness::{create, named, request, rows, run, start, start_with};

@@ -12,7 +12,7 @@ use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::cell::{CellMember, JOIN_PATH};
 use tidemark_protocol::headers::SERVED_BY;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
-use tidemark_protocol::{Failure, FailureKind, Incarnation, Lists, NodeId, Regions};
+use tidemark_protocol::{Failure, FailureKind, Incarnation, Node, NodeId, Regions};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 

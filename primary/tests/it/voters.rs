@@ -15,7 +15,7 @@ use tidemark_net::ClusterSecret;
 use tidemark_primary::{Primary, PrimaryConfig, Voter};
 use tidemark_protocol::node::{Answer, DatabaseStatus};
 use tidemark_protocol::{
-    DatabaseId, Execute, Executed, Failure, Incarnation, Lists, NodeId, Position, Sql,
+    DatabaseId, Execute, Executed, Failure, Incarnation, Node, NodeId, Position, Sql,
 };
 use tokio::runtime::Runtime;
 use tokio::sync::watch;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{
-    DatabaseId, Epoch, FailureKind, Lists, Names, Position, ReadContract, Seq, StateChecksum, Value,
+    DatabaseId, Epoch, FailureKind, Names, Node, Position, ReadContract, Seq, StateChecksum, Value,
 };
 
 use crate::calls::Operations;

@@ -25,7 +25,17 @@ use crate::placement::CellId;
 use crate::reads::Reads;
 
 /// A voter or a replica.
-pub trait Node: Sql + Admin + Lists + Names + Health + 'static {}
+#[async_trait]
+pub trait Node: Sql + Admin + Lists + Names + Health + 'static {
+    /// Returns the summary together with all databases.
+    async fn status(&self) -> NodeStatus {
+        let all = self.statuses(None, usize::MAX).await.into_iter();
+        NodeStatus {
+            databases: all.map(|(_, status)| status).collect(),
+            ..self.summary().await
+        }
+    }
+}
 
 impl<T: Sql + Admin + Lists + Names + Health + 'static> Node for T {}
 
@@ -80,26 +90,17 @@ pub trait Lists: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the status of this node. It visits every database.
-    async fn status(&self) -> NodeStatus;
-
     /// Returns the status of up to `limit` databases after `after`, in a fixed order. Each comes with its place in that order.
     async fn statuses(
         &self,
         after: Option<LocalId>,
         limit: usize,
-    ) -> Vec<(LocalId, DatabaseStatus)> {
-        let all = self.status().await.databases.into_iter();
-        let all = all.map(|status| (LocalId::first(status.uuid), status));
-        let mut later = Vec::from_iter(all.filter(|(place, _)| Some(*place) > after));
-        later.sort_unstable_by_key(|(place, _)| *place);
-        later.truncate(limit);
-        later
-    }
+    ) -> Vec<(LocalId, DatabaseStatus)>;
 
     /// Returns the total transaction count of the selected databases. Voters and replicas keep a running total.
     async fn commits(&self, counted: CommitScope<'_>) -> u64 {
-        let databases = self.status().await.databases.into_iter();
+        let all = self.statuses(None, usize::MAX).await;
+        let databases = all.iter().map(|(_, database)| database);
         let databases = databases.filter(|database| match counted {
             CommitScope::All => true,
             CommitScope::Listed(listed) => listed.contains(&database.uuid),

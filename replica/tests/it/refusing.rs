@@ -3,7 +3,7 @@
 //! At stake: the replica may hold the only copy that is left. A source of an earlier version does not identify itself in the
 //! handshake, and does not detect that it has lost data.
 
-use tidemark_protocol::{Health, Lists, LocalId, Term};
+use tidemark_protocol::{Health, LocalId, Node, Term};
 
 use crate::source::Source;
 use crate::world::{DB, World, eventually};

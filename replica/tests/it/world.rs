@@ -17,7 +17,7 @@ use tidemark_protocol::env::Random;
 use tidemark_protocol::node::{Answer, OperationResult, Verification};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    Admin, Bookmark, Call, Execute, Executed, Failure, Freshness, Lists, LocalId, NodeId, OnMiss,
+    Admin, Bookmark, Call, Execute, Executed, Failure, Freshness, LocalId, Node, NodeId, OnMiss,
     Operation, Position, ReadContract, Rights, Rules, Sql, Statement,
 };
 use tidemark_replica::{Replica, ReplicaConfig};

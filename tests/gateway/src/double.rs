@@ -15,8 +15,8 @@ use tidemark_protocol::node::{
 use tidemark_protocol::render::{AnswerShape, Tally};
 use tidemark_protocol::{
     Admin, Bookmark, BookmarkKey, Call, ClusterId, DatabaseId, Delivered, Epoch, Execute, Executed,
-    Exported, Failure, FailureKind, Health, Lists, Names, NodeId, Operation, Position, Region,
-    RequestId, Rules, Seq, Sql, StateChecksum, Statement, Term, Why,
+    Exported, Failure, FailureKind, Health, Lists, LocalId, Names, NodeId, Operation, Position,
+    Region, RequestId, Rules, Seq, Sql, StateChecksum, Statement, Term, Why,
 };
 use tokio::sync::Semaphore;
 
@@ -348,18 +348,23 @@ impl Lists for Double {
         Ok(DatabaseList { databases, total })
     }
 
-    async fn status(&self) -> NodeStatus {
+    async fn statuses(
+        &self,
+        after: Option<LocalId>,
+        limit: usize,
+    ) -> Vec<(LocalId, DatabaseStatus)> {
         let status = |info: &DatabaseInfo| DatabaseStatus {
             uuid: info.uuid,
             name: info.name.clone(),
             position: bookmark().claimed(),
             damaged: None,
         };
-        let databases = self.with(|state| state.databases.iter().map(status).collect());
-        NodeStatus {
-            databases,
-            ..self.summary().await
-        }
+        let placed = |info: &DatabaseInfo| (LocalId::first(info.uuid), status(info));
+        let mut later = self.with(|state| Vec::from_iter(state.databases.iter().map(placed)));
+        later.retain(|(place, _)| Some(*place) > after);
+        later.sort_unstable_by_key(|(place, _)| *place);
+        later.truncate(limit);
+        later
     }
 
     async fn deleted(&self, _: Call, _: Option<&str>) -> Result<Vec<DeletedDatabase>, Failure> {

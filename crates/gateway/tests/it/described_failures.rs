@@ -15,13 +15,13 @@ use tidemark_protocol::changes::{ChangeSource, ChangesRequest, OpenOutcome};
 use tidemark_protocol::env::{Clock, Random};
 use tidemark_protocol::live::{QuerySource, Read, ReadOutcome, Subscription, Update, Watch};
 use tidemark_protocol::node::{
-    self, DatabaseInfo, DatabaseList, DeletedDatabase, ListDatabases, NodeStatus, OperationResult,
-    Role,
+    self, DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, ListDatabases, NodeStatus,
+    OperationResult, Role,
 };
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{
     Admin, Bookmark, Call, DatabaseId, Execute, Executed, Failure, FailureKind, Health, Lists,
-    Names, NodeId, Sql,
+    LocalId, Names, NodeId, Sql,
 };
 use tidemark_test_gateway::server::Apis;
 use tidemark_tests::{Api, Description, Operation};
@@ -127,7 +127,7 @@ impl Lists for Failing {
         self.fail()
     }
 
-    async fn status(&self) -> NodeStatus {
+    async fn statuses(&self, _: Option<LocalId>, _: usize) -> Vec<(LocalId, DatabaseStatus)> {
         panic!("as the test wants it")
     }
 
@@ -146,7 +146,7 @@ impl Names for Failing {
 #[async_trait]
 impl Health for Failing {
     async fn summary(&self) -> NodeStatus {
-        self.status().await
+        panic!("as the test wants it")
     }
 
     fn upstream(&self) -> Option<String> {
