@@ -26,7 +26,14 @@ fn a_seed_replays() {
 /// Takes a mend back, and checks that the workload finds the fault. Without `--only`, that can take minutes.
 #[track_caller]
 fn check_found(point: &str, only: &str, words: &[&str]) {
-    let args = format!("--model --seed 3 --minutes 60 --break sabotage::{point} --only {only}");
+    check_found_from(3, point, only, words);
+}
+
+/// Like [`check_found`], for a fault that few seeds find.
+#[track_caller]
+fn check_found_from(seed: u64, point: &str, only: &str, words: &[&str]) {
+    let args =
+        format!("--model --seed {seed} --minutes 60 --break sabotage::{point} --only {only}");
     let (succeeded, text) = sim(&Vec::from_iter(args.split(' ')));
     let violation = text.lines().find(|line| line.starts_with("VIOLATION"));
     let is_expected = |line: &str| words.iter().any(|it| line.contains(it));
@@ -54,7 +61,7 @@ fn a_writer_that_keeps_its_verdict_on_an_index_is_found() {
 
 #[test]
 fn statements_that_outlive_a_change_of_a_setting_are_found() {
-    check_found("setting_statements", "Write,Cascades,Hrana", CORRUPT);
+    check_found_from(21, "setting_statements", "Write,Cascades,Hrana", CORRUPT);
 }
 
 #[test]
