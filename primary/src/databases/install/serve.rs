@@ -108,6 +108,10 @@ async fn image(
     tokio::spawn(async move {
         let sent = send(&server.databases, handle, term, &head.headers, hashes, &to);
         if let Err(error) = sent.await {
+            // A batch hangs up on each large database, and fetches it later.
+            if matches!(error, SendError::Disconnected) {
+                return tracing::debug!(%database, %error, "an image for a voter is broken off");
+            }
             tracing::warn!(%database, %error, "an image for a voter is broken off");
             drop(timeout(STALL_MAX, to.send(Err(error))).await);
         }
@@ -151,8 +155,10 @@ fn busy(why: &'static str) -> Response {
 /// The reason why sending an image was aborted. The receiver only sees that the body ends early.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
-    #[error("the receiver took nothing for {STALL_MAX:?}, or is gone")]
-    Receiver,
+    #[error("the receiver took nothing for {STALL_MAX:?}")]
+    Stalled,
+    #[error("the receiver has closed the connection")]
+    Disconnected,
     #[error(transparent)]
     Read(#[from] ImageError),
     #[error("cannot read the table of requests")]
@@ -213,6 +219,6 @@ async fn send(
 
 async fn send_chunk(to: &mpsc::Sender<Chunk>, piece: Bytes) -> Result<(), SendError> {
     let sent = timeout(STALL_MAX, to.send(Ok(piece))).await;
-    sent.map_err(|_elapsed| SendError::Receiver)?
-        .map_err(|_closed| SendError::Receiver)
+    sent.map_err(|_elapsed| SendError::Stalled)?
+        .map_err(|_closed| SendError::Disconnected)
 }
