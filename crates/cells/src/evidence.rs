@@ -1,5 +1,6 @@
 //! The messages with which a voter checks whether its cell is replaced or stale. [`crate::replaced`] acts on them.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -71,10 +72,21 @@ impl Evidence {
         if let Some(name) = still_owned {
             return Some(format!("database '{name}' has moved to cell {from} since"));
         }
-        let seen = self.seen?;
-        (seen.epoch == position.epoch && seen.seq > position.seq).then(|| {
-            format!("its catalogue is at {position}, and cell {from} has seen it at {seen}")
-        })
+        self.missing_at(position)
+    }
+
+    /// Describes a state of the asking cell's catalogue that `position` cannot have passed through, if this evidence shows one.
+    fn missing_at(&self, position: Position) -> Option<String> {
+        let seen = self.seen.filter(|it| it.epoch == position.epoch)?;
+        let found = match seen.seq.cmp(&position.seq) {
+            Ordering::Greater => format!("it at {seen}"),
+            Ordering::Equal if seen != position => "other content there".to_owned(),
+            Ordering::Equal | Ordering::Less => return None,
+        };
+        let from = self.from;
+        Some(format!(
+            "its catalogue is at {position}, and cell {from} has seen {found}"
+        ))
     }
 }
 
@@ -108,5 +120,36 @@ impl EvidenceSet {
             known.arrivals = new.arrivals;
         }
         has_arrivals || before != (known.epoch, known.is_removed, known.seen)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::{Seq, StateChecksum};
+
+    use super::*;
+
+    #[test]
+    fn catalogue_is_old_if_a_later_state_or_another_with_its_number_was_seen() {
+        let at = |epoch, seq, checksum| Position {
+            epoch: Epoch(epoch),
+            seq: Seq(seq),
+            checksum: StateChecksum(checksum),
+        };
+        let evidence = Evidence {
+            from: CellId::HOME,
+            catalogue: at(1, 1, 1),
+            leads: true,
+            epoch: None,
+            is_removed: false,
+            seen: Some(at(1, 6, 60)),
+            arrivals: Vec::new(),
+        };
+        for old in [at(1, 5, 50), at(1, 6, 61)] {
+            assert!(evidence.missing_at(old).is_some(), "{old}");
+        }
+        for current in [at(1, 6, 60), at(1, 7, 70), at(2, 5, 50), at(2, 6, 61)] {
+            assert_eq!(evidence.missing_at(current), None);
+        }
     }
 }

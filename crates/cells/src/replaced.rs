@@ -1,7 +1,8 @@
 //! Stops a cell that was removed, was recovered on other nodes, or runs on old copies of its disks.
 //!
 //! 1. Every voter requests the other cells' records about its cell ([`rounds`], [`inquiries`]).
-//! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`crate::ReplacementCheck`]).
+//! 2. The leader compares the answers with its catalogue. It answers clients only after that ([`crate::ReplacementCheck`]), and
+//!    its own work does not write the catalogue sooner: an old catalogue could reach the position that the others have seen.
 //! 3. If they show that the cell was replaced, the leader commits that. Each voter reads it, and never serves again.
 //!
 //! Followers ask too, so a new leader has the answers already, and an election waits for no other cell. A voter that reaches no other
@@ -12,6 +13,7 @@ mod older_voters;
 mod rounds;
 
 use futures_util::future::BoxFuture;
+use tidemark_catalogue::no_op;
 use tidemark_catalogue::settings::{self, REPORTED, set_cell, set_setting};
 use tidemark_host::Deadline;
 use tidemark_protocol::placement::{CellEntry, CellId, CellState};
@@ -44,6 +46,15 @@ impl Cluster {
     /// Fails if this voter has found that its cell is removed, replaced or stale.
     pub fn check_in_cluster(&self) -> Result<(), Failure> {
         self.check.failure().map_or(Ok(()), Err)
+    }
+
+    /// Waits for the other cells' answers, and returns whether they let a leader write the catalogue before it serves.
+    pub async fn may_write_early(&self) -> bool {
+        if !self.check.passes(None).await {
+            return false;
+        }
+        let answers = self.collected.borrow().clone();
+        matches!(self.why_outdated(&answers).await, Ok(None))
     }
 
     /// Reads from the catalogue whether this cell must not serve. A leader does so before it serves.
@@ -101,14 +112,14 @@ impl Cluster {
         {
             // Check again with the newest catalogue: a deposed leader's is stale too, and the one in memory may lag.
             self.confirm(term, Deadline::after(HOME_TIMEOUT)).await?;
-            self.await_writes(term).await?;
+            self.voter.write_for_check(term, vec![no_op()]).await?;
             let reason = self.why_outdated(&answers).await?;
             record = reason.map(|it| self.mark_outdated(&it)).transpose()?;
         }
         if let Some(statements) = record {
             self.check.begin();
             if let Some(term) = term {
-                self.write_catalogue(term, statements).await?;
+                self.voter.write_for_check(term, statements).await?;
             }
         } else if answers.is_first_round_over {
             self.check.pass(term);

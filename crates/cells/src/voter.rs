@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use tidemark_catalogue::Tables;
 use tidemark_host::Deadline;
-use tidemark_protocol::{NodeId, Position, Term};
+use tidemark_protocol::{Failure, NodeId, Position, Statement, Term};
 use tokio::sync::watch;
 
 use crate::check::ReplacementCheck;
@@ -22,6 +22,9 @@ pub trait Voter: Tables {
 
     /// Returns the check that no recovered cell has replaced this one.
     fn replacement_check(&self) -> &ReplacementCheck;
+
+    /// Commits statements to the catalogue on behalf of that check. All other writes of a serving leader wait until it has passed.
+    async fn write_for_check(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure>;
 
     /// Watches the position at which the catalogue in memory was read. It changes after the catalogue does.
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>>;

@@ -107,6 +107,9 @@ impl CatalogueView {
     }
 
     /// Commits statements to the catalogue, as the leader of `term`.
+    ///
+    /// A leader that serves first waits for the check that its cell was not replaced. The check finds an old disk by the position of
+    /// its catalogue, which a write would advance.
     pub(crate) async fn write(
         &self,
         statements: Vec<Statement>,
@@ -119,6 +122,21 @@ impl CatalogueView {
 
     /// Like [`Self::write`], for any internal database.
     pub(crate) async fn write_to(
+        &self,
+        database: LocalId,
+        statements: Vec<Statement>,
+        request: Option<RequestId>,
+        term: Term,
+    ) -> Result<WriteResult, Failure> {
+        if self.tracker.term() == Some(term) && !self.tracker.wait_replacement_check(term).await {
+            return Err(self.tracker.check.failure().unwrap_or_else(not_leading));
+        }
+        self.write_unchecked(database, statements, request, term)
+            .await
+    }
+
+    /// Like [`Self::write_to`], without the wait. It is for the check itself.
+    pub(crate) async fn write_unchecked(
         &self,
         database: LocalId,
         statements: Vec<Statement>,

@@ -92,6 +92,12 @@ impl Voter for CatalogueView {
         &self.tracker.check
     }
 
+    async fn write_for_check(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
+        self.write_unchecked(LocalId::CATALOGUE, statements, None, term)
+            .await?;
+        self.refresh_after_write().await
+    }
+
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
         self.position.subscribe()
     }

@@ -44,7 +44,8 @@ impl LeaderResources {
         leader.prepare().await?;
         leader.inherit_leases(elected);
         self.membership.note_recorded_upgrade();
-        self.membership.record_clock_steps(term).await;
+        let may_write = self.cluster.may_write_early();
+        self.membership.record_clock_steps(term, may_write).await;
         self.tracker.serving.send_if_modified(|serving| {
             let begins = !self.membership.is_retiring() && self.cluster.check_in_cluster().is_ok();
             if begins {

@@ -78,7 +78,7 @@ impl Membership {
         loop {
             self.store_clock().await;
             if let Some(term) = self.tracker.term() {
-                self.record_clock_steps(term).await;
+                self.record_clock_steps(term, async { true }).await;
             }
             sleep(CHECK_EVERY).await;
         }
@@ -104,8 +104,13 @@ impl Membership {
         }
     }
 
-    /// Saves new clock steps in the catalogue, and opens or closes a step for a time that is not confirmed.
-    pub(crate) async fn record_clock_steps(&self, term: Term) {
+    /// Saves new clock steps in the catalogue, and opens or closes a step for a time that is not confirmed. Awaits `may_write`
+    /// only if there is something to save.
+    pub(crate) async fn record_clock_steps(
+        &self,
+        term: Term,
+        may_write: impl Future<Output = bool>,
+    ) {
         let mut own_open = self.open_clock_step.lock().await;
         let Some(recorded) = self.catalogue.get().map(|it| it.clock_steps().to_vec()) else {
             return;
@@ -131,7 +136,7 @@ impl Membership {
                 );
             }
         }
-        if steps.is_empty() && statements.is_empty() {
+        if (steps.is_empty() && statements.is_empty()) || !may_write.await {
             return;
         }
         // Keep clock jumps beyond the retention, because histories and backups keep states somewhat longer than required.

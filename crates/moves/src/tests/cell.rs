@@ -341,6 +341,11 @@ impl Voter for Cell {
         &self.check
     }
 
+    async fn write_for_check(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
+        let written = self.write(term, LocalId::CATALOGUE, statements, None);
+        written.await.map(drop)
+    }
+
     fn catalogue_position(&self) -> watch::Receiver<Option<Position>> {
         self.position.subscribe()
     }

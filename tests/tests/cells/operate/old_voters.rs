@@ -8,7 +8,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_deploy::{Link, Relay};
-use tidemark_tests::{Api, Cells, Clocks, Node, wait};
+use tidemark_tests::{Api, Cells, Clocks, Node, Point, wait};
 
 use super::lost::{CELLS, back_up, recover, rejoin};
 use super::{assert_says, at_rest, cells, check, create, delete, write};
@@ -280,6 +280,30 @@ async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue()
     swap_disk(&mut cluster.voters[1][0], &old);
     cluster.voters[1][0].start();
     refuses_all(&cluster.voters[1][0], "shop", OUTDATED).await;
+}
+
+/// The old disk has the last step of a move left to commit. The move's source answers long before the home, which alone has seen more.
+#[tokio::test]
+async fn old_disk_does_not_catch_up_by_finishing_a_move() {
+    let mut cluster = Cells::apart(node_program(), &CELLS, Duration::ZERO).await;
+    create(&cluster, "shop", 2).await;
+    let name = "moves::before_done";
+    let target = &mut cluster.voters[1][0];
+    target.set_point(&Point::Crash { name, nth: 1 }).await;
+    let source = cluster.api(2).await;
+    let (_, ()) = tokio::join!(
+        Cells::begin_move(&source, "shop", 1),
+        cluster.voters[1][0].dies_at(name, wait::SOON)
+    );
+    let old = back_up(&mut cluster, 1).await;
+    at_rest(&cluster).await;
+    // Restart the home cell: before it is ready, it fetches the other cells' state.
+    cluster.kill_cell(0);
+    cluster.start_cell(0).await;
+    swap_disk(&mut cluster.voters[1][0], &old);
+    cluster.relays[0][0].set_link(Link::with_delay(2 * FAR));
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "shop", "cell 0 has seen it at").await;
 }
 
 #[tokio::test]
