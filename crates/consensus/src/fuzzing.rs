@@ -57,12 +57,12 @@ pub fn delta(bytes: &[u8]) {
     let Ok(Some(delta)) = Delta::get(&mut &bytes[..]) else {
         return;
     };
-    let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+    let (mut encoder, mut decoder) = (Encoder::within(usize::MAX), Decoder::default());
     decoder
         .skip(&sample_delta(&mut encoder))
         .expect("the first delta");
     if let Ok(payload) = decoder.decode(&delta)
-        && let Some(again) = Encoder::default().encode(&payload)
+        && let Some(again) = Encoder::within(usize::MAX).encode(&payload)
     {
         assert_eq!(decoder.decode(&again).expect("it can be read"), payload);
     }
@@ -191,7 +191,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         record.encode(Salt(1), &mut bytes).expect("a record");
         samples.push(("record", bytes));
     }
-    let mut encoder = Encoder::default();
+    let mut encoder = Encoder::within(usize::MAX);
     for _ in 0..2 {
         let mut bytes = Vec::new();
         sample_delta(&mut encoder).put(&mut bytes).expect("a delta");

@@ -105,12 +105,6 @@ enum Key {
     Answer(LocalId, usize),
 }
 
-impl Default for Encoder {
-    fn default() -> Self {
-        Self::within(usize::MAX)
-    }
-}
-
 impl Encoder {
     /// Returns an encoder that caches about so many bytes of pages. That also bounds its decoder.
     pub(crate) fn within(bytes: usize) -> Self {

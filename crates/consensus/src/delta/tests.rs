@@ -40,8 +40,13 @@ pub(crate) fn update(database: LocalId, seq: u64, page: u32) -> StoredPayload {
 }
 
 /// Both ends of a log or a connection.
-#[derive(Default)]
 struct Pair(Encoder, Decoder);
+
+impl Default for Pair {
+    fn default() -> Self {
+        Self(Encoder::within(usize::MAX), Decoder::default())
+    }
+}
 
 impl Pair {
     /// Returns the size of the payload's delta.
@@ -86,7 +91,7 @@ fn any_changes_are_decoded_across_skips_and_new_encoders() {
         let database = LocalId::from_bytes([database; 16]);
         let payload = record(database, seq, &changed, &answer);
         match random.u8(..100) {
-            0 => pair.0 = Encoder::default(),
+            0 => pair.0 = Encoder::within(usize::MAX),
             1..20 => pair.1.skip(&pair.0.encode(&payload).unwrap()).unwrap(),
             _ => _ = pair.check(&payload),
         }

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::harness::*;
 use crate::delta::Decoder;
+use crate::delta::Encoder;
 use crate::rpc::message::{Request, Response};
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::*;
@@ -124,7 +125,7 @@ impl Transport for TestTransport {
             },
         );
         let network = self.network.clone();
-        let owned = Arc::default();
+        let owned = Arc::new(Mutex::new(Encoder::within(usize::MAX)));
         let encoder = Arc::downgrade(&owned);
         tokio::spawn(async move {
             let _owned = owned;

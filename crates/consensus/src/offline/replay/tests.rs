@@ -152,7 +152,7 @@ fn damage_is_named_unless_another_log_has_the_entry() {
 
 /// Entries from index 1 on, each of which updates one of these pages.
 fn deltas(pages: &[u32]) -> Vec<Record> {
-    let mut encoder = Encoder::default();
+    let mut encoder = Encoder::within(usize::MAX);
     let delta = |(index, page): (u64, &u32)| {
         let delta = encoder.encode(&update(LocalId::CATALOGUE, index, *page));
         Record::Delta(StoredLogId { term: 1, index }, delta.unwrap())
