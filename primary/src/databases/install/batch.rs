@@ -92,20 +92,18 @@ impl Installer {
         else {
             return Ok(None);
         };
-        download.limit_requests(BYTES_MAX);
         let (mut copy, mut pages, mut table) = (SmallCopy::default(), 0, Bytes::new());
-        loop {
-            match download.next().await {
-                Ok(Some(Part::Begin { page_count, .. })) => pages = page_count,
-                Ok(Some(Part::Pages(pages))) => {
-                    for (page, image) in pages.iter() {
+        while let Some(part) = download.next().await? {
+            match part {
+                Part::Begin { page_count, .. } => pages = page_count,
+                Part::Pages(received) => {
+                    for (page, image) in received.iter() {
                         copy.receive(page, image);
                     }
                 }
-                Ok(Some(Part::Requests(bytes))) => table = bytes,
-                Ok(None) => break,
-                Err(InstallError::Requests { .. }) => return Ok(None),
-                Err(error) => return Err(error),
+                Part::RequestsLength(bytes) if bytes > BYTES_MAX => return Ok(None),
+                Part::RequestsLength(_) => {}
+                Part::Requests(bytes) => table = bytes,
             }
             if (u64::from(pages) * PAGE_SIZE as u64).max(copy.bytes()) > BYTES_MAX as u64 {
                 return Ok(None);

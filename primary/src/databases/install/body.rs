@@ -27,6 +27,8 @@ const LENGTH_BYTES: usize = 8;
 pub(super) enum Piece {
     /// A message of the stream.
     Message(SourceMessage),
+    /// The length of the table of requests, before the table is buffered.
+    RequestsLength(usize),
     /// The table of requests, the last piece.
     Requests(Bytes),
 }
@@ -38,7 +40,6 @@ pub(super) struct ImageParser {
     buffer: BytesMut,
     /// This is `Some` after the image's end, with the length of the table once that is known.
     table: Option<Option<usize>>,
-    pub(super) table_bytes_max: usize,
     complete: bool,
 }
 
@@ -55,7 +56,6 @@ impl ImageParser {
             database,
             buffer: BytesMut::new(),
             table: None,
-            table_bytes_max: TABLE_BYTES_MAX,
             complete: false,
         }
     }
@@ -95,10 +95,11 @@ impl ImageParser {
         if self.table == Some(None) && self.buffer.len() >= LENGTH_BYTES {
             let bytes = self.buffer.get_u64_le();
             let length = usize::try_from(bytes).unwrap_or(usize::MAX);
-            if length > self.table_bytes_max {
+            if length > TABLE_BYTES_MAX {
                 return Err(InstallError::Requests { database, bytes });
             }
             self.table = Some(Some(length));
+            return Ok(Some(Piece::RequestsLength(length)));
         }
         match self.table {
             Some(Some(length)) if self.buffer.len() >= length => {
@@ -180,8 +181,9 @@ mod tests {
                 }
             }
             pieces.end().unwrap();
-            assert_eq!(seen.len(), 4);
-            assert!(matches!(&seen[3], Piece::Requests(table) if table == &b"a table"[..]));
+            assert_eq!(seen.len(), 5);
+            assert!(matches!(seen[3], Piece::RequestsLength(7)));
+            assert!(matches!(&seen[4], Piece::Requests(table) if table == &b"a table"[..]));
         }
     }
 

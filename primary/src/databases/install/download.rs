@@ -29,6 +29,8 @@ pub(super) enum Part {
         page_count: u32,
     },
     Pages(Pages),
+    /// The length of the request table, which has not been received yet.
+    RequestsLength(usize),
     /// The request table, which comes last.
     Requests(Bytes),
 }
@@ -105,11 +107,6 @@ impl Download {
         })
     }
 
-    /// Makes the download fail with [`InstallError::Requests`] if the request table is larger than this.
-    pub(super) fn limit_requests(&mut self, bytes: usize) {
-        self.pieces.table_bytes_max = bytes;
-    }
-
     /// Returns the next part, or `None` after the last one of a whole image.
     pub(super) async fn next(&mut self) -> Result<Option<Part>, InstallError> {
         while let Some(piece) = self.next_piece().await? {
@@ -135,6 +132,7 @@ impl Download {
                     }));
                 }
                 Piece::Message(message) => return Err(self.unexpected(format!("{message:?}"))),
+                Piece::RequestsLength(bytes) => return Ok(Some(Part::RequestsLength(bytes))),
                 Piece::Requests(table) => return Ok(Some(Part::Requests(table))),
             }
         }

@@ -140,6 +140,7 @@ impl<'a> Fetch<'a> {
                     self.with_receiver(move |receiver| receiver.begin(position, page_count))
                         .await?;
                 }
+                Part::RequestsLength(_) => {}
                 Part::Requests(table) => self.add_requests(table).await?,
             }
         }

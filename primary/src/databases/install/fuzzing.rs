@@ -13,7 +13,7 @@ pub fn image(bytes: &[u8], chunk: usize) -> Option<usize> {
         while let Some(piece) = pieces.next().ok()? {
             count += 1;
             assert!(
-                matches!(piece, Piece::Message(_))
+                !matches!(piece, Piece::Requests(_))
                     || pieces.next().is_ok_and(|more| more.is_none()),
                 "the table of requests is the last piece"
             );

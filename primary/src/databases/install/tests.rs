@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use prometheus_client::registry::Registry;
@@ -16,6 +17,7 @@ use tidemark_engine::{ImageReceiver, Options, Prepared, Rebuild};
 use tidemark_host::{DiskPath, TempDir};
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, Seq};
 
+use super::body::sample_bodies;
 use super::serve::DELETED;
 use super::{Fetch, InstallError, Installer};
 use crate::databases::Databases;
@@ -105,14 +107,19 @@ fn manifest(index: u64, positions: &[(LocalId, Position)]) -> Manifest {
 
 /// Starts a mock peer that always responds with `status`, and with `named` in a header.
 async fn peer(status: StatusCode, named: Option<LocalId>) -> String {
-    let answer = move || async move {
+    serve(move || async move {
         let mut response = status.into_response();
         if let Some(database) = named {
             let value = database.to_string().parse().unwrap();
             response.headers_mut().insert(DELETED, value);
         }
         response
-    };
+    })
+    .await
+}
+
+/// Starts a mock peer that gives every request to `answer`, and returns its URL.
+async fn serve<T: 'static>(answer: impl Handler<T, ()>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
@@ -146,6 +153,24 @@ async fn database_that_only_the_old_manifest_has_is_removed() {
     assert!(receiver.databases.get(DATABASE).is_none());
     assert!(receiver.databases.is_gone(DATABASE));
     receiver.files_are_gone(DATABASE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_leaves_a_database_with_many_requests_to_a_fetch_before_it_reads_them() {
+    let directory = TempDir::new().unwrap();
+    let receiver = Receiver::new(directory.path());
+    let wanted = vec![(LocalId::CATALOGUE, receiver.hold(DATABASE, 3).await)];
+    // The peer announces a table of this length, and then sends nothing of it.
+    let install = async |length: u64| {
+        let mut body = sample_bodies().remove(1);
+        body.truncate(body.len() - size_of::<u64>());
+        body.extend(length.to_le_bytes());
+        let url = serve(move || std::future::ready(body.clone())).await;
+        receiver.installer.install_batch(wanted.clone(), &url).await
+    };
+    assert_eq!(install(2 << 20).await.unwrap(), wanted);
+    let small = install(100).await;
+    assert!(matches!(small, Err(InstallError::Truncated { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
