@@ -25,10 +25,12 @@ impl Cluster {
         deadline: Deadline,
     ) -> Result<A, Failure> {
         self.check_in_cluster()?;
+        let position = self.position()?;
         let message = Message {
             cluster: self.catalogue()?.cluster(),
             cell: self.cells()?.own,
-            epoch: self.position()?.epoch,
+            epoch: position.epoch,
+            catalogue: (!self.awaits_rejoin()).then_some(position),
             question,
         };
         self.confirm(term, deadline).await?;
@@ -49,6 +51,9 @@ impl Cluster {
         message: Message,
     ) -> Result<serde_json::Value, Failure> {
         self.check_sender(&message).await?;
+        if let Some(position) = message.catalogue {
+            self.remember_seen(message.cell, position);
+        }
         // A recovered home cell's registry may lack names until the rejoin.
         if self.awaits_rejoin()
             && matches!(

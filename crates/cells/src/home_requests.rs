@@ -5,7 +5,7 @@ use tidemark_catalogue::answers::AnswerRow;
 use tidemark_catalogue::registry::{Claim, Notice, Sweep};
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::placement::{CellEntry, CellId};
-use tidemark_protocol::{ClusterId, DatabaseId, Epoch, RequestId};
+use tidemark_protocol::{ClusterId, DatabaseId, Epoch, Position, RequestId};
 
 /// The path to which a [`Message`] is posted.
 pub(crate) const HOME_PATH: &str = "/tidemark/v1/home";
@@ -17,6 +17,10 @@ pub(crate) struct Message {
     pub(crate) cell: CellId,
     /// The epoch of the sender's catalogue.
     pub(crate) epoch: Epoch,
+    /// The state of that catalogue, by which the home notices if the sender later starts on an old disk. Releases up to 0.4.0 do not
+    /// send it, nor does a cell that has yet to rejoin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) catalogue: Option<Position>,
     pub(crate) question: HomeRequest,
 }
 

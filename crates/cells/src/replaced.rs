@@ -26,7 +26,7 @@ use crate::waits::{HOME_TIMEOUT, repeat};
 
 /// The key prefix of the setting that stores why this cell's data was found to be stale. The epoch follows the prefix.
 const OUTDATED: &str = "outdated/";
-/// The key prefix of the settings that store another cell's catalogue position at the end of the last move to it.
+/// The key prefix of the settings that store another cell's catalogue position during the last move to it.
 const SEEN: &str = "seen/";
 
 /// Returns the statement that records another cell's catalogue position, to detect if that cell restarts from an old disk.
@@ -35,6 +35,14 @@ pub fn note_seen(cell: CellId, catalogue: Position) -> Statement {
 }
 
 impl Cluster {
+    /// Remembers a catalogue position of another cell, unless this process has seen a later one.
+    pub(crate) fn remember_seen(&self, cell: CellId, position: Position) {
+        let mut seen = self.seen.lock();
+        if !seen.get(&cell).is_some_and(|it| it.reached(&position)) {
+            seen.insert(cell, position);
+        }
+    }
+
     /// Returns the newest catalogue position of another cell that this process has seen, or that is stored.
     async fn newest_seen(&self, cell: CellId) -> Result<Option<Position>, Failure> {
         let recorded = settings::read::<Position>(&*self.voter, format!("{SEEN}{cell}")).await?;

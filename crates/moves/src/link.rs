@@ -24,6 +24,7 @@ use crate::frame::{self, Body, Frames, KEEP_ALIVE_INTERVAL, Kind, READ_TIMEOUT, 
 use crate::incoming::PAGES_MAX;
 use crate::message::{MoveReply, MoveRequest, RequestKind, from_frame, to_frame};
 use crate::moves::{Leader, Moves, unavailable};
+use crate::source::TargetState;
 
 const PATH: &str = "/tidemark/v1/cell/moves";
 const REQUEST_BYTES_MAX: usize = PAGES_MAX * 8 + (64 << 10);
@@ -151,9 +152,14 @@ impl Leader {
                 base,
                 wish,
                 corrects_results,
+                catalogue,
             } => {
+                let target = TargetState {
+                    corrects_results,
+                    catalogue,
+                };
                 return self
-                    .on_pages(attempt, base, hashes, wish, corrects_results, output)
+                    .on_pages(attempt, base, hashes, wish, target, output)
                     .await;
             }
             RequestKind::Done {

@@ -38,6 +38,9 @@ pub(crate) enum RequestKind {
         /// All members of the target compute the corrected results of SQL functions, as releases from 0.4.0 do.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         corrects_results: bool,
+        /// The state of the target's catalogue. Releases up to 0.4.0 do not send it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        catalogue: Option<Position>,
     },
     /// The target serves the database, from this state on.
     Done {

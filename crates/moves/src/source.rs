@@ -8,6 +8,7 @@ use tidemark_catalogue::answers;
 use tidemark_catalogue::moves::steps::{self, MovedMetadata};
 use tidemark_catalogue::moves::{self, MoveRow, RowState};
 use tidemark_catalogue::registry::GenerationRange;
+use tidemark_cells::note_seen;
 use tidemark_consensus::unreadable_requests;
 use tidemark_protocol::placement::CellState;
 use tidemark_protocol::{Failure, FailureKind, LocalId, PAGE_SIZE, Position, Seq, Statement};
@@ -27,6 +28,13 @@ use crate::sabotage;
 pub(crate) const LAST_ROUND_BYTES_MAX: usize = 8 << 20;
 /// The timeout for pausing the database's writer. It is longer than an open transaction may block other writes.
 const PAUSE_WRITES_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a target says of its cell in a [request for pages](RequestKind::Pages).
+#[derive(Clone, Copy)]
+pub(crate) struct TargetState {
+    pub(crate) corrects_results: bool,
+    pub(crate) catalogue: Option<Position>,
+}
 
 impl Leader {
     /// Offers the database to the target (step 1). Repeated while the move is undecided, to poll the target's problems.
@@ -135,7 +143,7 @@ impl Leader {
         base: Position,
         theirs: Vec<u64>,
         wish: NextStep,
-        corrects_results: bool,
+        target: TargetState,
         output: &Output,
     ) -> Result<(), Failure> {
         let Some(row) = self.row(attempt).await? else {
@@ -145,12 +153,13 @@ impl Leader {
         if row.state == RowState::Leaving {
             if let NextStep::Cancel { reason } = &wish {
                 self.refuse(attempt, reason).await?;
-            } else if let Some(reason) = self.reason_to_abort(&row, base, corrects_results).await? {
+            } else if let Some(reason) = self
+                .reason_to_abort(&row, base, target.corrects_results)
+                .await?
+            {
                 self.refuse(attempt, &reason).await?;
             } else if wish == NextStep::Finish {
-                held = self
-                    .hand_over(&row, base, &theirs, corrects_results, output)
-                    .await?;
+                held = self.hand_over(&row, base, &theirs, target, output).await?;
             }
         }
         let verdict = self.read_outcome(attempt).await?;
@@ -211,7 +220,7 @@ impl Leader {
         row: &MoveRow,
         base: Position,
         theirs: &[u64],
-        corrects_results: bool,
+        target: TargetState,
         output: &Output,
     ) -> Result<Option<HeldDatabase>, Failure> {
         let busy = || unavailable("a long write, such as an import, has yet to end");
@@ -240,7 +249,7 @@ impl Leader {
             // The database is too large to move. The target cancels the move when it receives the page count.
             return Ok(None);
         }
-        if !corrects_results && self.stores_corrected_results(row.source).await? {
+        if !target.corrects_results && self.stores_corrected_results(row.source).await? {
             // An index was created just before the pause. The target's next request aborts the move.
             return Ok(None);
         }
@@ -251,7 +260,7 @@ impl Leader {
                 .map(|()| None);
         }
         let since = Instant::now();
-        let decided = self.commit_handover(row, &held).await;
+        let decided = self.commit_handover(row, &held, target).await;
         self.metrics
             .hold_seconds
             .observe(since.elapsed().as_secs_f64());
@@ -259,15 +268,20 @@ impl Leader {
     }
 
     /// Commits the handover (step 4). Returns only when the outcome is known, and the catalogue in memory has it.
-    async fn commit_handover(&self, row: &MoveRow, held: &HeldDatabase) -> Result<(), Failure> {
+    async fn commit_handover(
+        &self,
+        row: &MoveRow,
+        held: &HeldDatabase,
+        target: TargetState,
+    ) -> Result<(), Failure> {
         let (mut backoff, mut may_be_proposed) = (new_backoff(), false);
         held.hold.set_in_doubt(true);
         fail_point!("moves::before_give");
         let decided = loop {
-            match self
-                .write(steps::give(row, held.position, self.now_ms()))
-                .await
-            {
+            let mut statements = steps::give(row, held.position, self.now_ms());
+            // From now on, a target that starts on a disk from before this move must not serve.
+            statements.extend(target.catalogue.map(|at| note_seen(row.cell, at)));
+            match self.write(statements).await {
                 Err(error) if may_be_proposed || error.kind == FailureKind::Unknown => {
                     tracing::warn!(database = %row.uuid, %error, "writes wait for the decision of a move");
                     may_be_proposed = true;
@@ -382,7 +396,7 @@ impl Leader {
         {
             let mut statements = self.copies.record_removal(row.source).await?;
             statements.extend(steps::delete_given(&row, opened));
-            statements.extend(catalogue.map(|at| tidemark_cells::note_seen(row.cell, at)));
+            statements.extend(catalogue.map(|at| note_seen(row.cell, at)));
             fail_point!("moves::before_delete");
             self.write(statements).await?;
             fail_point!("moves::after_delete");

@@ -280,6 +280,7 @@ impl<'a> IncomingMove<'a> {
                 base: *base,
                 wish: self.wish.clone(),
                 corrects_results: !self.leader.copies.has_older_writers(),
+                catalogue: Some(self.leader.catalogue_position()?),
             },
             hashes: hashes.clone(),
         })

@@ -131,6 +131,7 @@ impl Cluster {
             base: genesis_position(),
             wish,
             corrects_results: true,
+            catalogue: None,
         };
         self.moves[0].send_control(&row, ask).await.unwrap()
     }

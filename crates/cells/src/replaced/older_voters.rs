@@ -81,6 +81,7 @@ impl Cluster {
             cluster: inquiry.cluster,
             cell: inquiry.cell,
             epoch: self.position()?.epoch,
+            catalogue: None,
             question: HomeRequest::Rival {
                 name: String::new(),
                 request: None,

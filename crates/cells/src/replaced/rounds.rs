@@ -132,10 +132,7 @@ impl Cluster {
         let (leads, position) = (evidence.leads, evidence.catalogue);
         self.collected
             .send_if_modified(|answers| answers.add(evidence));
-        let mut seen = self.seen.lock();
-        if !seen.get(&cell).is_some_and(|it| it.reached(&position)) {
-            seen.insert(cell, position);
-        }
+        self.remember_seen(cell, position);
         leads.then_some(()).ok_or(VoterError::NotLeader)
     }
 }

@@ -22,6 +22,7 @@ fn stored_question_is_read_and_none_that_is_damaged_or_cut() {
         base: AT,
         wish: NextStep::Finish,
         corrects_results: false,
+        catalogue: None,
     };
     let question = MoveRequest {
         to: CellId(4),

@@ -117,6 +117,7 @@ async fn copy_of_another_epoch_is_refused() {
                 base,
                 wish: NextStep::Finish,
                 corrects_results: true,
+                catalogue: None,
             },
         )
         .await

@@ -59,6 +59,22 @@ fn swap_disk(voter: &mut Node, other: &Path) {
     }
 }
 
+/// Begins to move `shop` from cell `source` to cell 1, and waits until the voter of `cell` has died at the fail point `name`.
+async fn crash_during_move(
+    cluster: &mut Cells,
+    source: usize,
+    (cell, name): (usize, &'static str),
+) {
+    let api = cluster.api(source).await;
+    let voter = &mut cluster.voters[cell][0];
+    voter.set_point(&Point::Crash { name, nth: 1 }).await;
+    // The crash may cut off the answer.
+    let (_, ()) = tokio::join!(
+        Cells::begin_move(&api, "shop", 1),
+        voter.dies_at(name, wait::SOON)
+    );
+}
+
 /// Recovers a cell from its first voter, on a node to which no other has a relay.
 async fn replace(cluster: &mut Cells, cell: usize, disk: &Path) {
     recover(cluster, cell, &[disk]).await;
@@ -282,19 +298,38 @@ async fn disk_from_before_a_deletion_is_found_by_the_position_of_its_catalogue()
     refuses_all(&cluster.voters[1][0], "shop", OUTDATED).await;
 }
 
+#[tokio::test]
+async fn disk_from_before_a_handover_is_found_though_the_move_has_not_ended() {
+    let mut cluster = Cells::start(node_program(), &CELLS[..2]).await;
+    create(&cluster, "shop", 0).await;
+    create(&cluster, "kept", 1).await;
+    let old = back_up(&mut cluster, 1).await;
+    crash_during_move(&mut cluster, 0, (0, "moves::after_give")).await;
+    swap_disk(&mut cluster.voters[1][0], &old);
+    cluster.start_cell(0).await;
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "kept", OUTDATED).await;
+}
+
+#[tokio::test]
+async fn disk_from_before_a_deletion_is_found_by_a_home_that_was_only_told_of_it() {
+    let mut cluster = Cells::apart(node_program(), &CELLS[..2], Duration::ZERO).await;
+    create(&cluster, "shop", 1).await;
+    let old = back_up(&mut cluster, 1).await;
+    cluster.relays[1][0].cut_both();
+    delete(&cluster.api(1).await, "shop").await;
+    create(&cluster, "shop", 0).await;
+    swap_disk(&mut cluster.voters[1][0], &old);
+    cluster.voters[1][0].start();
+    refuses_all(&cluster.voters[1][0], "shop", OUTDATED).await;
+}
+
 /// The old disk has the last step of a move left to commit. The move's source answers long before the home, which alone has seen more.
 #[tokio::test]
 async fn old_disk_does_not_catch_up_by_finishing_a_move() {
     let mut cluster = Cells::apart(node_program(), &CELLS, Duration::ZERO).await;
     create(&cluster, "shop", 2).await;
-    let name = "moves::before_done";
-    let target = &mut cluster.voters[1][0];
-    target.set_point(&Point::Crash { name, nth: 1 }).await;
-    let source = cluster.api(2).await;
-    let (_, ()) = tokio::join!(
-        Cells::begin_move(&source, "shop", 1),
-        cluster.voters[1][0].dies_at(name, wait::SOON)
-    );
+    crash_during_move(&mut cluster, 2, (1, "moves::before_done")).await;
     let old = back_up(&mut cluster, 1).await;
     at_rest(&cluster).await;
     // Restart the home cell: before it is ready, it fetches the other cells' state.
