@@ -74,6 +74,7 @@ fn lag_text(cell: &CellStatus, member: &CellMember) -> String {
     match member.behind {
         _ if cell.leader == Some(member.node) => String::new(),
         Some(0) => "nothing".to_owned(),
+        Some(1) => "1 entry".to_owned(),
         Some(entries) => format!("{entries} entries"),
         None => "?".to_owned(),
     }
