@@ -141,7 +141,8 @@ fn refused(why: &Refusal) -> &'static str {
             "a node of the cell does not say that it can take a transaction of this size: is it down, or of an \
              earlier version?"
         }
-        Refusal::NotLeader { .. } | Refusal::Lease | Refusal::Busy { .. } | Refusal::Stopped => {
+        Refusal::Busy { .. } => "other writes fill the memory that the log has for them: try again",
+        Refusal::NotLeader { .. } | Refusal::Lease | Refusal::Stopped => {
             "it was not taken into the log"
         }
     }

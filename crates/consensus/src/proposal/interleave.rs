@@ -58,7 +58,8 @@ impl Consensus {
                 Ok(()) => promise.resolve(consensus.propose_interleaved(term, command).await),
                 Err(unknown) if command.body().len() <= COMMAND_BYTES_MAX => {
                     tracing::info!(%unknown, "a large command holds up others: not every member can take it otherwise");
-                    consensus.propose_contiguous(term, command, |outcome| promise.resolve(outcome));
+                    // A command above the whole limit is admitted only while nothing is reserved, not even for itself.
+                    consensus.propose_contiguous(term, command, promise.into_callback());
                 }
                 Err(unknown) => {
                     tracing::warn!(%unknown, "a command is too large for a member, as far as is known");

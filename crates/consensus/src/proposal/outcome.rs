@@ -62,6 +62,11 @@ impl<F: FnOnce(Proposed)> Promise<F> {
         self.settle(outcome);
     }
 
+    /// Releases the reservation, and returns the callback uncalled.
+    pub(crate) fn into_callback(mut self) -> F {
+        self.open.take().expect("settling consumes a promise").0
+    }
+
     fn settle(&mut self, outcome: Proposed) {
         if let Some((done, share)) = self.open.take() {
             drop(share);

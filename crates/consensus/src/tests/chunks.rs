@@ -8,6 +8,7 @@ use futures_util::stream;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::{DiskPath, TempDir};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -267,6 +268,27 @@ async fn a_large_command_lets_others_go_before_it() {
         };
         assert_eq!(wait_until(applied).await.command, large);
     }
+    stop(&network).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_above_the_limit_in_flight_commits_while_a_voter_cannot_be_asked() {
+    let root = TempDir::new().unwrap();
+    let change = |config| ConsensusConfig {
+        interleave_from: 100_000,
+        budget: Budget::new(Sizes {
+            proposal_bytes: 500_000,
+            ..Sizes::default()
+        }),
+        ..in_chunks(without_timeouts(config))
+    };
+    let (network, recorders) = cell_with(3, root.path(), change).await;
+    let (node, leader, term) = network.leader().await;
+    network.cut_off(*recorders.keys().find(|it| **it != node).unwrap());
+    leader.inner.supported_kinds.lock().clear();
+    let large = Command::Transaction(transaction(1, 200));
+    let outcome = propose(&leader, term, large).await;
+    assert!(matches!(outcome, Proposed::Committed { .. }), "{outcome:?}");
     stop(&network).await;
 }
 
