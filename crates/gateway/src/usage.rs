@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
+use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tidemark_host::{DiskPath, Environment, on_thread};
 use tidemark_protocol::render::Tally;
@@ -20,7 +21,7 @@ use tidemark_protocol::{DatabaseId, NodeId, Region};
 use tokio::time::sleep;
 
 pub use self::files::Day;
-use self::files::Files;
+use self::files::{Files, PARTS};
 use crate::config::Identity;
 
 const MINUTE_MS: u64 = 60_000;
@@ -82,47 +83,63 @@ impl UsageCounter {
     }
 
     pub(crate) async fn save_or_warn(self: &Arc<Self>) {
-        if let Err(error) = self.after_saving(|_| Ok(())).await {
+        if let Err(error) = self.with_files(Self::save).await {
             tracing::warn!(%error, "the usage of databases could not be saved");
         }
     }
 
-    /// Saves the counts, and then runs `read`.
-    async fn after_saving<T: Send + 'static>(
+    /// Runs `job` on a thread that may block.
+    async fn with_files<T: Send + 'static>(
         self: &Arc<Self>,
-        read: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
+        job: impl FnOnce(&Self, &mut Files) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let counter = Arc::clone(self);
         let done = on_thread(&*self.environment.threads, move || {
-            let mut files = counter.files.lock();
-            let take = || {
-                let shards = counter.unsaved.iter();
-                Vec::from_iter(shards.flat_map(|it| std::mem::take(&mut *it.lock()).into_values()))
-            };
-            files.save(take, Day::of(counter.environment.clock.unix_ms()))?;
-            read(&files)
+            job(&counter, &mut counter.files.lock())
         });
         done.await
             .unwrap_or_else(|| Err(io::Error::other("the node is stopping")))
     }
 
-    /// Returns the usage of the first day from `since` on that has any.
-    pub async fn report(self: &Arc<Self>, since: Option<Day>) -> io::Result<UsageOfDay> {
-        let node = self.node.to_string();
-        self.after_saving(move |files| {
+    fn save(&self, files: &mut Files) -> io::Result<()> {
+        let take = || {
+            let shards = self.unsaved.iter();
+            Vec::from_iter(shards.flat_map(|it| std::mem::take(&mut *it.lock()).into_values()))
+        };
+        files.save(take, Day::of(self.environment.clock.unix_ms()))
+    }
+
+    /// Returns the usage of the first day from `since` on that has any. Its list of databases goes on in the stream, which reads each
+    /// part when it is reached.
+    pub async fn report(
+        self: &Arc<Self>,
+        since: Option<Day>,
+    ) -> io::Result<(
+        UsageOfDay,
+        impl Stream<Item = io::Result<Vec<DatabaseUsage>>> + Send + use<>,
+    )> {
+        let begun = self.with_files(move |counter, files| {
+            counter.save(files)?;
             let mut days = files.days()?.into_iter().filter(|day| Some(*day) >= since);
             let day = days.next();
-            Ok(UsageOfDay {
-                node,
+            let first = day.map(|it| files.read(it, 0)).transpose()?;
+            let usage = UsageOfDay {
+                node: counter.node.to_string(),
                 day: day.map(|it| it.to_string()),
                 next_day: days.next().map(|it| it.to_string()),
-                databases: day
-                    .map(|it| files.read(it))
-                    .transpose()?
-                    .unwrap_or_default(),
-            })
-        })
-        .await
+                databases: first.unwrap_or_default(),
+            };
+            Ok((day, usage))
+        });
+        let (day, usage) = begun.await?;
+        let parts =
+            Vec::from_iter((1..PARTS).filter_map(|part| Some((Arc::clone(self), day?, part))));
+        let later = stream::iter(parts).then(async |(counter, day, part)| {
+            counter
+                .with_files(move |_, files| files.read(day, part))
+                .await
+        });
+        Ok((usage, later))
     }
 }
 

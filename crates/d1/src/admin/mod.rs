@@ -5,6 +5,7 @@ pub(crate) mod copies;
 pub(crate) mod erasure;
 pub(crate) mod index_advice;
 pub(crate) mod load;
+mod long_answer;
 pub(crate) mod map;
 pub(crate) mod matching;
 pub(crate) mod replicas;

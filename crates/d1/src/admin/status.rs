@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
-use axum::http::StatusCode;
-use axum::response::Response;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::cluster::{CELL_MAP_PATH, CLUSTER_PATH};
-use tidemark_protocol::d1::{ENVELOPE_HEAD, ENVELOPE_TAIL, invalid_property};
-use tidemark_protocol::node::{DatabaseStatus, NodeStatus, RefusedSource};
+use tidemark_protocol::d1::invalid_property;
+use tidemark_protocol::node::{NodeStatus, RefusedSource};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Reads, Region, Right};
 use tokio::time::timeout;
 
+use super::long_answer::with_databases;
 use super::map::put_neighbours_first;
 use crate::api::D1Gateway;
 use crate::call::{Call, Reply};
@@ -110,7 +109,9 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
         return Ok(envelope::success(&status, None));
     };
     let later = async { Ok(caller.later_statuses(after).await) };
-    Ok(with_all(status, options.within_deadline(later).await?))
+    let later = options.within_deadline(later).await?.map(Ok);
+    let first = std::mem::take(&mut status.status.databases);
+    Ok(with_databases(&status, first, later))
 }
 
 fn read_page(call: Call<'_>) -> Result<(Option<usize>, Option<LocalId>), Failure> {
@@ -126,33 +127,6 @@ fn read_page(call: Call<'_>) -> Result<(Option<usize>, Option<LocalId>), Failure
             .map_err(|error| invalid_property("after", reason(error)))
     });
     Ok((limit.transpose()?, after.transpose()?))
-}
-
-/// Answers with a status whose list of databases goes on with the `later` ones.
-fn with_all(
-    mut status: Status,
-    later: impl Stream<Item = Vec<DatabaseStatus>> + Send + 'static,
-) -> Response {
-    const PLAIN: &str = "the status is plain data";
-    let first = std::mem::take(&mut status.status.databases);
-    let mut others = serde_json::to_value(status).expect(PLAIN);
-    others.as_object_mut().expect(PLAIN).remove("databases");
-    let mut head = [ENVELOPE_HEAD, br#"{"databases":"#].concat();
-    serde_json::to_writer(&mut head, &first).expect(PLAIN);
-    head.pop();
-    let later = later.map(|piece| {
-        let mut json = Vec::new();
-        for database in piece {
-            json.push(b',');
-            serde_json::to_writer(&mut json, &database).expect(PLAIN);
-        }
-        json
-    });
-    let tail = [b"],", &others.to_string().as_bytes()[1..], ENVELOPE_TAIL].concat();
-    let all = stream::iter([head])
-        .chain(later)
-        .chain(stream::iter([tail]));
-    envelope::json(StatusCode::OK, Body::from_stream(all.map(Ok::<_, !>)))
 }
 
 /// Returns the setting `reads` that this node applies to a database from now on, and whether the node lags. `None` means that it

@@ -2,12 +2,12 @@
 
 use axum::body::Body;
 use serde::Deserialize;
-use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::usage::Day;
 use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::{Failure, Right};
 
+use super::long_answer::with_databases;
 use crate::call::{Call, Reply};
 
 #[derive(Deserialize)]
@@ -37,8 +37,7 @@ pub(crate) async fn report(call: Call<'_>, _: Body) -> Reply {
         };
         counter.report(since).await.map_err(unread)
     };
-    Ok(envelope::success(
-        &options.within_deadline(report).await?,
-        None,
-    ))
+    let (mut usage, later) = options.within_deadline(report).await?;
+    let first = std::mem::take(&mut usage.databases);
+    Ok(with_databases(&usage, first, later))
 }

@@ -1,6 +1,8 @@
 //! Keeps the usage in one file for each day. A line is a [`DatabaseUsage`] in JSON, and the lines of a database add up.
 //!
 //! Each save appends what has changed, and syncs it. A file that has grown severalfold is compacted to one line per database.
+//!
+//! A day may have a million databases. So its file is summed up in [`PARTS`] passes, each for the UUIDs with one first digit.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
@@ -18,6 +20,8 @@ const DAYS_KEPT: usize = 35;
 /// A file is compacted once it exceeds this multiple of its last compacted size, and [`COMPACT_BYTES_MIN`].
 const GROWTH_MAX: u64 = 4;
 const COMPACT_BYTES_MIN: u64 = 1 << 20;
+/// The number of hexadecimal digits with which a UUID can begin.
+pub(super) const PARTS: u32 = 16;
 
 /// A day in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, derive_more::Display)]
@@ -104,8 +108,9 @@ impl Files {
             self.remove_old(day)?;
         }
         if file.size()? > COMPACT_BYTES_MIN.max(GROWTH_MAX * self.compacted_bytes) {
-            let sum = self.read(day)?;
-            path.try_replace_with(|out| write_lines(&sum, out))?;
+            path.try_replace_with(|out| {
+                (0..PARTS).try_for_each(|part| write_lines(&self.read(day, part)?, out))
+            })?;
             self.compacted_bytes = path.size()?;
         }
         Ok(())
@@ -128,11 +133,14 @@ impl Files {
         Ok(days)
     }
 
-    /// Returns the sums of a day.
-    pub(super) fn read(&self, day: Day) -> io::Result<Vec<DatabaseUsage>> {
+    /// Returns a day's sums for the databases whose UUIDs begin with the digit `part`.
+    pub(super) fn read(&self, day: Day, part: u32) -> io::Result<Vec<DatabaseUsage>> {
         let (path, mut sums) = (self.path(day), BTreeMap::new());
-        for line in BufReader::new(path.open()?).split(b'\n') {
+        for line in BufReader::with_capacity(64 << 10, path.open()?).split(b'\n') {
             let line = line?;
+            if part_of(&line) != part {
+                continue;
+            }
             let Ok(DatabaseUsage {
                 uuid,
                 name,
@@ -147,7 +155,7 @@ impl Files {
             let empty = || DatabaseUsage {
                 uuid,
                 name: String::new(),
-                regions: Vec::new(),
+                regions: Vec::with_capacity(1),
             };
             let sum = sums.entry(uuid).or_insert_with(empty);
             // The name is empty if a request ended after its database had left the node.
@@ -160,6 +168,14 @@ impl Files {
         }
         Ok(sums.into_values().collect())
     }
+}
+
+/// Returns the first digit of a line's UUID, without parsing the line. A damaged line belongs to the first part, which reports it.
+fn part_of(line: &[u8]) -> u32 {
+    let digit = line.strip_prefix(br#"{"uuid":""#).and_then(<[u8]>::first);
+    digit
+        .and_then(|it| char::from(*it).to_digit(PARTS))
+        .unwrap_or(0)
 }
 
 fn write_lines(databases: &[DatabaseUsage], out: &mut dyn Write) -> io::Result<()> {
@@ -208,7 +224,9 @@ mod tests {
             .unwrap();
         let mut files = Files::new(home.path().join("usage"), today);
         files.save(|| counts(250), today).unwrap();
-        let sums = files.read(today).unwrap();
+        let parts = Vec::from_iter((0..PARTS).map(|part| files.read(today, part).unwrap()));
+        assert!(parts.iter().all(|part| part.len() <= 16));
+        let sums = parts.concat();
         assert_eq!(sums.len(), 250);
         assert!(sums.iter().all(|it| it.regions[0].1 == sent(41, 410)));
     }
