@@ -104,6 +104,12 @@ impl WatchedDatabase {
         copy.filter(|copy| copy.id() == self.id)
     }
 
+    /// Whether the local copy has been deleted, or has moved to another cell.
+    pub(super) fn is_gone(&self) -> bool {
+        let copy = self.shared.copies.find(self.uuid);
+        copy.is_none_or(|copy| copy.id != self.id)
+    }
+
     pub(super) fn add_subscriber(&self) {
         self.shared.metrics.subscribers.inc();
         if self.subscribers.fetch_add(1, Ordering::SeqCst) == 0 {

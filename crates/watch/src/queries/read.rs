@@ -126,6 +126,9 @@ impl Reader<'_> {
         } = match found {
             Ok(found) => found,
             Err(RunError::Failed(failure)) => return Err(failure),
+            Err(RunError::Unreadable) if database.is_gone() => {
+                return Ok(ReadOutcome::Forward(Why::UnknownDatabase));
+            }
             Err(RunError::Unreadable) if !copy.leads && request.on_miss == OnMiss::Forward => {
                 return Ok(ReadOutcome::Forward(Why::Unreadable));
             }

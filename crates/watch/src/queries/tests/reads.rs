@@ -315,3 +315,15 @@ async fn the_cache_keeps_what_is_used_and_then_leaves_nothing() {
         uncached(&fixture.node, FIRST)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_routed_again_if_its_database_leaves_before_the_query_runs() {
+    let fixture = Fixture::new();
+    let mut read = std::pin::pin!(fixture.queries.read(fixture.request(FIRST)));
+    // The query's task cannot run before this one yields.
+    let polled =
+        std::future::poll_fn(|context| std::task::Poll::Ready(read.as_mut().poll(context)));
+    assert!(polled.await.is_pending());
+    *fixture.node.info.lock() = None;
+    assert_eq!(read.await, Ok(ReadOutcome::Forward(Why::UnknownDatabase)));
+}
