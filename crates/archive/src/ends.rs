@@ -49,7 +49,8 @@ impl Ends {
 
     /// Encodes the list as one record.
     pub fn encode(&self) -> Vec<u8> {
-        let mut to = MAGIC.to_vec();
+        let mut to = Vec::with_capacity(HEADER_BYTES + self.positions.len() * ENTRY_BYTES + 4);
+        to.put_slice(MAGIC);
         to.put_u16_le(WHOLE * u16::from(self.is_whole) + CONFIRMED * u16::from(self.is_confirmed));
         to.put_u64_le(self.complete_ms);
         let count = self.positions.len().try_into();
