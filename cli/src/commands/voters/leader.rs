@@ -33,7 +33,9 @@ pub(super) enum CellError {
     TimedOut(#[source] CellRefusal),
     #[error("no member of the cell answers: {reason}")]
     Unreachable { reason: String },
-    #[error("'{url}' does not answer as a member of a cell does: {reason}")]
+    #[error(
+        "'{url}' does not answer as a member of a cell does: {reason}. If it is a replica, name a voter with --url"
+    )]
     BadResponse { url: String, reason: String },
 }
 
