@@ -109,7 +109,7 @@ pub fn log_record(bytes: &[u8]) {
 /// Decodes the file `applied`.
 pub fn applied(bytes: &[u8]) {
     if let Ok(applied) = Applied::decode(bytes) {
-        let written = applied.encode().expect("what was read can be written");
+        let written = encode_applied(&applied);
         let again = Applied::decode(&written).expect("what was written can be read");
         assert_eq!(again, applied);
     }
@@ -175,7 +175,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         membership: membership(),
         manifest: Bytes::from_static(b"manifest"),
     };
-    samples.push(("applied", applied.encode().expect("a note")));
+    samples.push(("applied", encode_applied(&applied)));
     let id = StoredLogId { term: 3, index: 99 };
     let state = LogState {
         last: Some(id),
@@ -314,4 +314,9 @@ fn answers() -> Vec<Response> {
         Response::Transfer { accepted: true },
         Response::Capabilities { kind: 18 },
     ]
+}
+
+fn encode_applied(applied: &Applied) -> Vec<u8> {
+    let head = applied.encode_head().expect("it was read, or is a sample");
+    [&head[..], &applied.manifest].concat()
 }

@@ -42,10 +42,15 @@ impl Applied {
 
     /// Replaces the file; it is durable when this returns.
     pub(crate) fn write(&self, path: &DiskPath) -> io::Result<()> {
-        path.replace(&self.encode()?)
+        let head = self.encode_head()?;
+        path.replace_with(|file| {
+            file.write_all(&head)?;
+            file.write_all(&self.manifest)
+        })
     }
 
-    pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
+    /// Encodes what precedes the manifest, which is too large to be copied.
+    pub(crate) fn encode_head(&self) -> io::Result<Vec<u8>> {
         let Self {
             last,
             membership,
@@ -57,17 +62,18 @@ impl Applied {
         put_membership(&mut bytes, membership.membership())?;
         let length = u32::try_from(manifest.len()).map_err(damaged)?;
         bytes.write_all(&length.to_le_bytes())?;
-        bytes.write_all(manifest)?;
-        if bytes.len() > BYTES_MAX {
-            let got = bytes.len();
+        let got = bytes.len() + manifest.len();
+        if got > BYTES_MAX {
             return Err(damaged(format!(
                 "{got} bytes to write, at most {BYTES_MAX}"
             )));
         }
         bytes[..4].copy_from_slice(&MAGIC);
         bytes[4..6].copy_from_slice(&VERSION.to_le_bytes());
-        let crc = crc32fast::hash(&bytes[HEADER_BYTES..]);
-        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+        let mut crc = crc32fast::Hasher::new();
+        crc.update(&bytes[HEADER_BYTES..]);
+        crc.update(manifest);
+        bytes[8..12].copy_from_slice(&crc.finalize().to_le_bytes());
         Ok(bytes)
     }
 
@@ -158,7 +164,11 @@ mod tests {
 
     #[test]
     fn every_damaged_byte_and_every_cut_is_noticed() {
-        let bytes = sample().encode().expect("encodes");
+        let bytes = [
+            sample().encode_head().expect("encodes"),
+            sample().manifest.to_vec(),
+        ]
+        .concat();
         for cut in 0..bytes.len() {
             assert!(Applied::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
