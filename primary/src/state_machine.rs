@@ -289,19 +289,15 @@ impl Machine for StateMachine {
             .len()
             .div_ceil(ROUNDS_MAX)
             .clamp(CONCURRENCY_MIN, CONCURRENCY_MAX);
+        let with_position = |database| (database, committed.positions.get(&database).copied());
+        let (open, index) = (
+            Vec::from_iter(open.into_iter().map(with_position)),
+            committed.index,
+        );
         let (databases, archive) = (Arc::clone(databases), self.archive.clone());
         Box::pin(async move {
-            let each = open.into_iter().map(|database| {
-                let committed = committed.positions.get(&database).copied();
-                persist_database(&databases, database, committed)
-            });
-            let answers = run_throttled(each, at_once).await;
-            // Sync the archive after the databases, because it may sync the whole disk. Do so even if one of them failed, since the
-            // node may be stopping.
-            if let Some(archive) = archive {
-                archive.sync(committed.index.map(|index| index.0)).await;
-            }
-            let (index, threads) = (committed.index, &*databases.context.environment.threads);
+            // Encode first, which drops the snapshots of the tables. While they exist, each write copies a part of those tables.
+            let threads = &*databases.context.environment.threads;
             let encoded = on_thread(threads, move || match find_missing() {
                 Some((database, committed)) => Err(NotOpen {
                     database,
@@ -309,8 +305,18 @@ impl Machine for StateMachine {
                 }),
                 None => Ok(Bytes::from(committed.encode())),
             });
+            let encoded = encoded.await;
+            let each = open.into_iter();
+            let each =
+                each.map(|(database, committed)| persist_database(&databases, database, committed));
+            let answers = run_throttled(each, at_once).await;
+            // Sync the archive after the databases, because it may sync the whole disk. Do so even if one of them failed, since the
+            // node may be stopping.
+            if let Some(archive) = archive {
+                archive.sync(index.map(|index| index.0)).await;
+            }
             let stopped = || MachineError::new(PERSIST, DatabasesError::Stopped);
-            let manifest = encoded.await.ok_or_else(stopped)?;
+            let manifest = encoded.ok_or_else(stopped)?;
             let manifest = manifest.map_err(|missing| MachineError::new(PERSIST, missing))?;
             answers.into_iter().collect::<Result<(), _>>()?;
             fail::fail_point!("primary::before_cut");
