@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use anyhow::Context;
-use tidemark_host::budget::{Budget, Sizes};
+use tidemark_host::budget::Budget;
 use tidemark_host::{ConsensusThreads, Environment, SystemClock, SystemRandom, ThreadPool};
 use tidemark_net::{TlsConnector, TlsListener};
 use tidemark_protocol::node::Role;
@@ -82,7 +82,8 @@ pub fn run_in(
         let handles = file_handles::raise_limit() / config.nodes_in_process;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let disk = directory.path().space().context("measure the disk")?;
-        let machine = Sizes::within(memory, handles, cores).on_disk(disk);
+        let closed = memory_limit::of_closed_databases(directory.path());
+        let machine = memory_limit::sizes(memory, closed, handles, cores).on_disk(disk);
         let budget = Budget::new(config.sizes(machine));
         memory_limit::apply(&budget, limit, config.memory_bytes);
         let is_voter = directory.identity().role == Role::Primary;
