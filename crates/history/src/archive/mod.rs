@@ -273,15 +273,15 @@ impl Archive {
         let bytes = transaction.memory_bytes();
         let pool = &self.shared.queued;
         let is_full = pool.used() > 0 && pool.used() + bytes > pool.size();
-        let is_skipped = is_full && !Box::pin(self.drain_queue()).await;
-        let memory = pool.reserve_anyway(Holder::of(transaction.header().database), bytes);
-        let posted = self.writer.post(move |writer| match is_skipped {
-            true => {
-                drop(memory);
-                writer.skip(&transaction);
-            }
-            false => writer.push(transaction, memory),
-        });
+        let database = transaction.header().database;
+        let posted = if is_full && !Box::pin(self.drain_queue()).await {
+            // Drop the transaction now: the writer may not get to this job for long.
+            self.writer.post(move |writer| writer.interrupt(database))
+        } else {
+            let memory = pool.reserve_anyway(Holder::of(database), bytes);
+            self.writer
+                .post(move |writer| writer.push(transaction, memory))
+        };
         if posted.is_err() {
             // The writer has panicked, which is already logged.
             self.shared.pause(true);

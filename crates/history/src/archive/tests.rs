@@ -75,7 +75,9 @@ async fn transaction_waits_for_room_in_the_queue_unless_the_writer_hangs() {
 
     let (hang, released) = std::sync::mpsc::channel::<()>();
     drop(archive.on_writer(move |_| released.recv()));
+    let before = queue.used();
     voter.write(&orders, INSERT).await;
+    assert!(queue.used() <= before, "the skipped transaction is queued");
     drop(hang);
     assert_eq!(last_kept().await, waited);
     assert!(!archive.shared.is_draining.load(Ordering::Acquire));

@@ -113,7 +113,7 @@ impl Writer {
         }
         if last != header.base {
             tracing::warn!(%database, %last, base = %header.base, "a gap in the history of a database");
-            return self.skip(&transaction);
+            return self.interrupt(database);
         }
         // Write a large transaction at once: it fills a block by itself, and may occupy a spill file while it is buffered.
         let is_large = transaction.encoded().len() >= BUFFER_BYTES_MAX;
@@ -138,11 +138,6 @@ impl Writer {
                 self.abandon(database);
             }
         }
-    }
-
-    /// Omits a transaction from the history, leaving a gap. Earlier transactions are flushed; the next one restarts the history.
-    pub(super) fn skip(&mut self, transaction: &Transaction) {
-        self.interrupt(transaction.header().database);
     }
 
     /// Writes the buffered transactions. The next transaction of the database restarts its history.
