@@ -1,6 +1,11 @@
 //! Patterns of database names, and the databases that match one.
+//!
+//! A *scratch branch* is a copy that a tool makes for its own work. Its name has a mark, as in
+//! `shop-agent--tags`. No star stands for the word of that mark, so a pattern that was meant for
+//! customers leaves the branch out, and `shop-agent-*` has it.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +16,10 @@ use crate::placement::CellId;
 
 /// The most databases in one answer about a pattern.
 pub const MATCHES_MAX: usize = 5000;
+/// The mark in the name of a coding agent's branch.
+pub const AGENT_MARK: &str = "agent--";
+/// The mark in the name of a branch on which migrations are tried.
+pub const TRIAL_MARK: &str = "try--";
 
 /// A name in which `*` stands for any text. Without a star it matches only that name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +48,22 @@ pub struct MatchedDatabase {
     pub is_being_created: bool,
 }
 
+/// Whether this is the name of a scratch branch.
+pub fn is_scratch(name: &str) -> bool {
+    scratch_word(name).is_some()
+}
+
+/// Finds the word of the first mark, which begins the name or follows a dash.
+fn scratch_word(name: &str) -> Option<Range<usize>> {
+    name.match_indices("--").find_map(|(end, dashes)| {
+        let start = name[..end].rfind('-').map_or(0, |dash| dash + 1);
+        let mark = &name[start..end + dashes.len()];
+        [AGENT_MARK, TRIAL_MARK]
+            .contains(&mark)
+            .then_some(start..end)
+    })
+}
+
 impl NamePattern {
     /// Builds a pattern without validating it. With a character that is invalid in names, it matches no database.
     pub fn unchecked(text: &str) -> Self {
@@ -51,8 +76,20 @@ impl NamePattern {
         &self.parts
     }
 
-    /// Whether the name has all parts in order, begins with the first and ends with the last.
+    /// Whether the pattern includes the database of this name.
     pub fn matches(&self, name: &str) -> bool {
+        let Some(word) = scratch_word(name) else {
+            return self.fits(name);
+        };
+        let text = self.to_string();
+        text.match_indices(&name[word.clone()]).any(|(at, found)| {
+            Self::unchecked(&text[..at]).fits(&name[..word.start])
+                && Self::unchecked(&text[at + found.len()..]).fits(&name[word.end..])
+        })
+    }
+
+    /// Like [`Self::matches`], but a star stands for a mark too. It is for patterns that exclude.
+    pub fn fits(&self, name: &str) -> bool {
         let [first, between @ .., last] = &self.parts[..] else {
             return self.parts[0] == name;
         };
@@ -70,7 +107,8 @@ impl NamePattern {
         true
     }
 
-    /// Whether this matches every name that `other` can match.
+    /// Whether this matches every name that `other` can match, apart from scratch branches whose
+    /// mark `other` does not spell out in full.
     pub fn covers(&self, other: &Self) -> bool {
         // Treat `other` as a literal name. Each `*` in it can then be matched only by a `*` in this pattern.
         self.matches(&other.to_string())
@@ -120,6 +158,32 @@ mod tests {
                 let mut matched = names.iter().filter(|name| narrow.matches(name));
                 let has_all = matched.all(|name| wide.matches(name));
                 assert_eq!(wide.covers(narrow), has_all, "{wide} {narrow}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_scratch_branch_matches_only_a_pattern_that_has_its_word_in_its_place() {
+        for (name, matching, others) in [
+            (
+                "t-2-agent--prod",
+                "t-2-agent-* t-*-agent--* *agent* t-2-agent--prod",
+                "* t-* *-prod *--* *-try-*",
+            ),
+            ("t-2-try--0a", "t-2-try-* *-try--*", "* t-* try-* *-agent-*"),
+            ("try--t-2-0a", "try-* try--t-*", "* t* *-t-*"),
+            ("my-agent-1-agent--a", "my-agent-*-agent-*", "my-agent-*"),
+            ("t-agent--a-try--0a", "t-agent-*", "t-* *-try-*"),
+            // These are customers.
+            ("t-agent-smith", "* t-*", ""),
+            ("t-industry--1", "* t-*", ""),
+            ("t---agent", "* t-*", ""),
+        ] {
+            assert_eq!(is_scratch(name), !others.is_empty(), "{name}");
+            for (patterns, expected) in [(matching, true), (others, false)] {
+                for pattern in patterns.split_whitespace().map(NamePattern::unchecked) {
+                    assert_eq!(pattern.matches(name), expected, "{pattern} {name}");
+                }
             }
         }
     }

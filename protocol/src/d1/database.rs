@@ -8,6 +8,7 @@ use crate::attributes::{Attributes, DatabaseAccess, Restrictions, is_default};
 use crate::error::Failure;
 use crate::id::{DatabaseId, LocalId, Region};
 use crate::node::{CreateDatabase, DatabaseInfo, EditDatabase, SizeLimit};
+use crate::pattern::{AGENT_MARK, TRIAL_MARK, is_scratch};
 use crate::placement::CellId;
 use crate::position::PAGE_SIZE;
 use crate::reads::Reads;
@@ -365,6 +366,12 @@ impl CreateBody {
             .name
             .ok_or_else(|| invalid_property("name", "Required"))?;
         check_name(&name)?;
+        if is_scratch(&name) {
+            let text = format!(
+                "'{name}' has '{AGENT_MARK}' or '{TRIAL_MARK}', which mark a branch that patterns leave out: choose another name"
+            );
+            return Err(invalid_property("name", text));
+        }
         let primary_location_hint = match self.primary_location_hint {
             Some(hint) => {
                 let region: Region = hint

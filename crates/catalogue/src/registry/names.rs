@@ -303,7 +303,20 @@ impl Registry<'_> {
              'is_being_created', json(iif(state = 'claimed', 'true', 'false'))) {later} \
              AND name <= (SELECT max(name) FROM (SELECT name {later} ORDER BY name LIMIT {MATCHES_MAX})) ORDER BY name"
         );
-        self.all(&sql, [text(after), text(pattern)]).await
+        let mut after = after.to_owned();
+        // GLOB also finds scratch branches, and an empty page would end the list.
+        loop {
+            let mut page: Vec<MatchedDatabase> =
+                self.all(&sql, [text(&after), text(pattern)]).await?;
+            let Some(last) = page.last() else {
+                return Ok(page);
+            };
+            after.clone_from(&last.name);
+            page.retain(|it| pattern.matches(&it.name));
+            if !page.is_empty() {
+                return Ok(page);
+            }
+        }
     }
 }
 
