@@ -247,12 +247,6 @@ impl<'de> SeqAccess<'de> for ByPosition<'_> {
     }
 }
 
-/// Whether a 64-bit float represents `value` exactly: its significant bits fit the mantissa.
-fn float_holds(value: i64) -> bool {
-    let magnitude = value.unsigned_abs();
-    magnitude == 0 || magnitude >> magnitude.trailing_zeros() < 1 << f64::MANTISSA_DIGITS
-}
-
 /// A deserializer for one column value.
 struct Field(Value);
 
@@ -261,6 +255,19 @@ const VALUE_NAME: &str = "Value";
 const VALUE_VARIANTS: &[&str] = &["Null", "Integer", "Real", "Text", "Blob"];
 
 impl Field {
+    /// Turns an integer into a float, or fails if its significant bits exceed `mantissa`.
+    fn fitting(self, mantissa: u32) -> Result<Self, RowError> {
+        let Value::Integer(value) = self.0 else {
+            return Ok(self);
+        };
+        let magnitude = value.unsigned_abs();
+        if magnitude != 0 && magnitude >> magnitude.trailing_zeros() >= 1 << mantissa {
+            let expected = "an integer that this float represents exactly";
+            return Err(RowError::invalid_value(self.unexpected(), &expected));
+        }
+        Ok(Self(Value::Real(value as f64)))
+    }
+
     fn unexpected(&self) -> Unexpected<'_> {
         match &self.0 {
             Value::Null => Unexpected::Other("NULL"),
@@ -301,20 +308,11 @@ impl<'de> Deserializer<'de> for Field {
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
-        match self.0 {
-            Value::Integer(value) if float_holds(value) => visitor.visit_f64(value as f64),
-            Value::Integer(value) => Err(RowError::invalid_value(
-                Unexpected::Signed(value),
-                &"an integer that a 64-bit float represents exactly",
-            )),
-            Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => {
-                self.deserialize_any(visitor)
-            }
-        }
+        self.fitting(f64::MANTISSA_DIGITS)?.deserialize_any(visitor)
     }
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {
-        self.deserialize_f64(visitor)
+        self.fitting(f32::MANTISSA_DIGITS)?.deserialize_any(visitor)
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, RowError> {

@@ -33,6 +33,7 @@ pub mod headers;
 pub mod history_search;
 pub mod id;
 pub mod index_advice;
+pub mod integers;
 pub mod interactive;
 pub mod layout;
 pub mod lease;

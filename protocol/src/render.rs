@@ -26,6 +26,7 @@ pub use self::memory_limit::{AnswerMemory, counted};
 use self::meta::Meta;
 pub use self::rows::{Discard, RowCollector};
 pub use self::script::ScriptRenderer;
+use crate::integers::SAFE_MAX;
 use crate::table_rights::TableRights;
 use crate::value::ValueRef;
 use crate::{Cause, ConnectionState, Failure, FailureKind};
@@ -158,7 +159,7 @@ pub trait ResultSink {
     }
 }
 
-/// The response exceeded a size or memory limit.
+/// The response exceeded a limit of the node or of the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AnswerLimit {
     /// Too many bytes.
@@ -184,6 +185,11 @@ pub enum AnswerLimit {
     /// Other requests hold the memory that the statement needs. It would fit if it ran alone.
     #[error("other requests take the memory of this node that the statement needs; try again")]
     Memory,
+    /// An integer is too large for a Worker's binding.
+    #[error(
+        "the answer has an integer beyond 2^53, which JavaScript would round: select it with CAST(… AS TEXT)"
+    )]
+    Integer,
 }
 
 impl From<AnswerLimit> for Failure {
@@ -195,6 +201,7 @@ impl From<AnswerLimit> for Failure {
             AnswerLimit::Together { .. } | AnswerLimit::Memory => {
                 Self::new(FailureKind::Overloaded, limit.to_string()).retry_after(RETRY_AFTER)
             }
+            AnswerLimit::Integer => Self::new(FailureKind::Sql, limit.to_string()),
         }
     }
 }
@@ -325,7 +332,7 @@ impl From<RowShape> for AnswerShape {
 /// How values are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ValueForm {
-    /// D1's encoding: every number a JavaScript double, blobs as arrays of bytes.
+    /// D1's encoding: small numbers are doubles, and blobs are arrays of bytes.
     #[default]
     D1,
     /// Without loss: 64-bit integers, reals always with a point or exponent, blobs as
@@ -396,8 +403,10 @@ pub struct Renderer {
     /// Each column's range in `keys`. Empty if a later column of the same name shadows it.
     key_ranges: Vec<Range<usize>>,
     first_cell: bool,
-    /// A value was skipped because it would have exceeded the byte limit.
-    overflowed: bool,
+    /// The limit that a value has exceeded. Later values are skipped.
+    exceeded: Option<AnswerLimit>,
+    /// Whether a Worker's binding reads the answer. It makes a double of every number.
+    is_for_doubles: bool,
     connection: Option<Box<ConnectionState>>,
     tables: Option<Arc<TableRights>>,
 }
@@ -411,6 +420,7 @@ impl Renderer {
         served_by: &ServedBy,
     ) -> Self {
         let AnswerShape { rows, elements } = shape.into();
+        let is_for_doubles = elements == Elements::Texts && form == ValueForm::D1;
         let mut out = Vec::with_capacity(CAPACITY_INITIAL);
         out.extend_from_slice(b"[]");
         Self {
@@ -418,7 +428,7 @@ impl Renderer {
             elements,
             form,
             bounds,
-            meta: Meta::new(served_by),
+            meta: Meta::new(served_by, is_for_doubles),
             out,
             reservation: Reservation::default(),
             text: Text::default(),
@@ -428,7 +438,8 @@ impl Renderer {
             keys: Vec::new(),
             key_ranges: Vec::new(),
             first_cell: true,
-            overflowed: false,
+            exceeded: None,
+            is_for_doubles,
             connection: None,
             tables: None,
         }
@@ -466,12 +477,8 @@ impl Renderer {
         Ok(())
     }
 
-    fn check_bytes(&self) -> Result<(), AnswerLimit> {
-        let max = self.bounds.bytes_max;
-        if self.overflowed || self.out.len() > max {
-            return Err(AnswerLimit::Bytes { max });
-        }
-        Ok(())
+    fn check_limits(&self) -> Result<(), AnswerLimit> {
+        self.exceeded.map_or_else(|| self.check_room(0), Err)
     }
 }
 
@@ -497,7 +504,7 @@ impl ResultSink for Renderer {
         self.check_room(hrana::bytes(names, types))?;
         hrana::columns(&mut self.out, names, types);
         self.out.extend_from_slice(br#","rows":["#);
-        self.check_bytes()
+        self.check_limits()
     }
 
     fn describe(&mut self, description: &Description<'_>) -> Result<(), AnswerLimit> {
@@ -506,7 +513,7 @@ impl ResultSink for Renderer {
         hrana::description(&mut self.out, description);
         self.out.push(b']');
         self.tally.statements += 1;
-        self.check_bytes()
+        self.check_limits()
     }
 
     fn begin_text(&mut self) {
@@ -583,7 +590,7 @@ impl ResultSink for Renderer {
                 return self.typed_columns(names, &types);
             }
         }
-        self.check_bytes()
+        self.check_limits()
     }
 
     fn begin_row(&mut self) {
@@ -607,13 +614,19 @@ impl ResultSink for Renderer {
             RowShape::Arrays | RowShape::Typed | RowShape::Descriptions => 0..0,
         };
         // Check the limit before copying: a row may be far larger than the limit.
-        let bytes = bytes.saturating_add(key.len());
-        if self.overflowed || self.out.len().saturating_add(bytes) > self.bounds.bytes_max {
-            self.overflowed = true;
+        if let Err(limit) = self.check_room(bytes.saturating_add(key.len())) {
+            self.exceeded = Some(limit);
+        }
+        if self.exceeded.is_some() {
             return;
         }
         if self.shape == RowShape::Objects && key.is_empty() {
             return; // a later column of the same name wins
+        }
+        if self.is_for_doubles
+            && matches!(value, ValueRef::Integer(it) if it.unsigned_abs() > SAFE_MAX)
+        {
+            self.exceeded = Some(AnswerLimit::Integer);
         }
         if !self.first_cell {
             self.out.push(b',');
@@ -639,7 +652,7 @@ impl ResultSink for Renderer {
                 max: self.bounds.rows_max,
             });
         }
-        self.check_bytes()
+        self.check_limits()
     }
 
     fn end_statement(&mut self, statistics: &StatementStatistics) -> Result<(), AnswerLimit> {
@@ -660,7 +673,7 @@ impl ResultSink for Renderer {
                 self.meta.write(&mut self.out, statistics);
             }
             self.out.extend_from_slice(b"}]");
-            return self.check_bytes();
+            return self.check_limits();
         }
         let mut statistics = *statistics;
         if self.elements == Elements::Texts {
@@ -671,7 +684,7 @@ impl ResultSink for Renderer {
         }
         self.meta.write(&mut self.out, &statistics);
         self.out.extend_from_slice(b"}]");
-        self.check_bytes()
+        self.check_limits()
     }
 
     #[inline]
@@ -708,7 +721,7 @@ impl ResultSink for Renderer {
         self.out.extend_from_slice(b"[]");
         self.text = Text::default();
         self.tally = Tally::default();
-        self.overflowed = false;
+        self.exceeded = None;
     }
 
     fn recorded(&self) -> &[u8] {

@@ -14,6 +14,7 @@ use tidemark_gateway::{Claims, QueryClaim, SigningKey};
 use tidemark_host::{SystemClock, SystemRandom};
 use tidemark_protocol::d1::is_name_or_id;
 use tidemark_protocol::env::{Clock as _, Random as _};
+use tidemark_protocol::integers;
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::{DatabaseId, Right};
 
@@ -149,9 +150,9 @@ impl QueryArgs {
         let Some((sql, database)) = self.query.zip(self.database) else {
             return Ok(None);
         };
-        let params = serde_json::from_str(self.params.as_deref().unwrap_or("[]"));
+        let params = integers::from_slice(self.params.as_deref().unwrap_or("[]").as_bytes());
         let claim = QueryClaim {
-            params: params.context("--params is not a JSON array")?,
+            params: params.context("--params is not a JSON array of values")?,
             max_age: self.max_age.unwrap_or_default().as_secs(),
             stale_while_revalidate: self.stale_while_revalidate.unwrap_or_default().as_secs(),
             ..QueryClaim::new(database.parse()?, &sql)

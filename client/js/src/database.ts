@@ -31,7 +31,7 @@ export function connect(options: Options): Database {
   if (typeof database !== "string" || database === "") throw refused("D1_ERROR", "database: neither a name nor an id");
   if (form !== "d1" && form !== "exact") throw refused("D1_ERROR", `values: '${form}' is neither 'd1' nor 'exact'`);
   const { nodes, fetch: send, transport, headers, deadline } = connection(options);
-  if (form === "exact") headers["tidemark-values"] = form;
+  headers["tidemark-values"] = "exact";
   let socket: LiveSocket | undefined;
   const live = () => {
     socket ??= new LiveSocket({ nodes, dial: dialer(send, options.WebSocket), database, token, form, deadline });

@@ -187,7 +187,7 @@ export class LiveSocket {
       this.#socket = socket;
       this.#expect(SILENCE_MAX_MS);
       const token = this.#settings.token || undefined;
-      this.#send(JSON.stringify({ type: "hello", token, ...(form === "exact" && { values: form }) }));
+      this.#send(JSON.stringify({ type: "hello", token, values: "exact" }));
       for (const [id, { live }] of this.#entries) this.#send(live.message(id));
     };
     const ended = (reason: string) => this.#reconnect("offline", `${this.#node} ${reason}`);

@@ -8,6 +8,7 @@ export interface Meta {
   size_after: number;
   rows_read: number;
   rows_written: number;
+  /** Beyond 2^53 it is a bigint. The type is that of D1. */
   last_row_id: number;
   /** Whether the statement wrote. */
   changed_db: boolean;

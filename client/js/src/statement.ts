@@ -3,7 +3,7 @@
 import { refused } from "./error.js";
 import { type Element, objects, type Result } from "./result.js";
 import { forgotten, type Target } from "./target.js";
-import { encode, type Form } from "./values.js";
+import { encode, type Form, roundingOf } from "./values.js";
 import type { LiveResult, Watch, WatchArgument } from "./watch.js";
 
 /** What `run` reports when all that is left to know is that it took effect. */
@@ -32,6 +32,8 @@ export class Statement {
 
   /** The same statement with these values for its parameters, in order. */
   bind(...values: unknown[]): Statement {
+    const rounding = values.map(roundingOf).find(Boolean);
+    if (rounding) throw refused("D1_TYPE_ERROR", `a parameter is ${rounding}`);
     const { form } = this.#target;
     return new Statement(
       this.#target,

@@ -1,29 +1,26 @@
 /**
- * Values in JSON, both ways.
+ * Values in JSON, both ways. They always travel in the exact form, so that no integer is rounded.
  *
- * | JavaScript | `values: "d1"` | `values: "exact"` |
- * |---|---|---|
- * | number | REAL | INTEGER if it is a whole number, otherwise REAL |
- * | bigint | refused | INTEGER, 64 bits |
- * | boolean | 1 or 0 | 1 or 0 |
- * | string, null | TEXT, NULL | TEXT, NULL |
- * | bytes | BLOB | BLOB |
- *
- * Back come numbers, of which large integers lose digits, and blobs as arrays of numbers: the way D1 has it.
- * With `exact` integers that a number cannot hold are bigints, and blobs are `Uint8Array`s.
+ * With `values: "d1"`, a small number is bound as a REAL, a blob arrives as an array, and an infinity is `null`.
  */
 
 import { refused } from "./error.js";
 
-/** How values travel. */
+/** How a program sees values. */
 export type Form = "d1" | "exact";
 
-const INTEGER_MIN = -(2n ** 63n);
-const INTEGER_MAX = 2n ** 63n - 1n;
 /** Bytes that are made characters in one call, which has a limit of arguments. */
 const CHUNK_BYTES = 8192;
 /** The fewest digits of an integer that a number may not hold. */
 const LONG_DIGITS = 16;
+/** JSON without a match needs no reviver, which is several times slower. */
+const NEEDS_REVIVER = /\d{16}|\{"(base64|real)"|-0\.0/;
+
+/** Says why this number is no parameter, if JSON writes it as an integer whose last digits may be lost already. */
+export function roundingOf(value: unknown): string | undefined {
+  if (typeof value !== "number" || !(Math.abs(value) >= 2 ** 53 && Math.abs(value) < 1e21)) return undefined;
+  return `${value}, which a number may have rounded: use a bigint`;
+}
 
 /** A parameter as JSON text, or an error as D1's binding throws it. */
 export function encode(value: unknown, form: Form): string {
@@ -32,16 +29,18 @@ export function encode(value: unknown, form: Form): string {
       return JSON.stringify(value);
     case "number":
       if (form === "exact" && Math.abs(value) === Number.POSITIVE_INFINITY) return `{"real":"${value}"}`;
+      // SQLite turns a REAL into a text of 15 digits, so a longer integer stays an INTEGER.
+      if (form === "d1" && Number.isInteger(value) && Math.abs(value) < 1e15) return `${value}.0`;
       return JSON.stringify(value);
     case "boolean":
-      return value ? "1" : "0";
+      return encode(Number(value), form);
     case "bigint":
-      if (form === "exact" && value >= INTEGER_MIN && value <= INTEGER_MAX) return value.toString();
+      if (BigInt.asIntN(64, value) === value) return value.toString();
       break;
     case "object": {
       if (value === null) return "null";
       const bytes = bytesOf(value);
-      if (bytes !== undefined) return form === "exact" ? `{"base64":"${base64(bytes)}"}` : `[${bytes.join()}]`;
+      if (bytes !== undefined) return `{"base64":"${base64(bytes)}"}`;
       break;
     }
   }
@@ -66,8 +65,14 @@ function base64(bytes: Uint8Array): string {
 
 /** An answer's JSON. */
 export function decode(text: string, form: Form): unknown {
-  if (form === "d1") return JSON.parse(text);
-  return JSON.parse(markLong(text), (_, value) => untagged(value));
+  if (!NEEDS_REVIVER.test(text)) return JSON.parse(text);
+  return JSON.parse(markLong(text), (_, value) => (form === "d1" ? asInD1(untagged(value)) : untagged(value)));
+}
+
+function asInD1(value: unknown): unknown {
+  // Adding zero turns -0 into 0.
+  if (typeof value === "number") return Number.isFinite(value) ? value + 0 : null;
+  return value instanceof Uint8Array ? Array.from(value) : value;
 }
 
 /** What stands behind an object of one field, the only objects inside a row. */

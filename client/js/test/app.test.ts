@@ -348,6 +348,7 @@ test("an argument that a node cannot take is refused by its name", async (contex
   for (const [limit, flaw] of [
     [Number.NaN, "is NaN"],
     [Number.POSITIVE_INFINITY, "is Infinity"],
+    [{ ids: [2 ** 53] }, "has 9007199254740992, which a number may have rounded"],
     [2n ** 63n, "has an integer beyond 64 bits"],
     [{ deep: [-(2n ** 63n) - 1n] }, "has an integer beyond 64 bits"],
     ["😀".slice(0, 1), "has a lone surrogate"],

@@ -55,14 +55,37 @@ test("values travel as with D1's binding", async () => {
     assert.deepEqual(await echo(bytes), { v: [1, 255], t: "blob" });
   }
   assert.deepEqual(await echo(new Uint8Array()), { v: [], t: "blob" });
+  assert.deepEqual(await db.prepare("SELECT 9e999, -0.0, 1e18").raw(), [[null, 0, 1e18]]);
   for (const [value, type] of [
     [undefined, "undefined"],
-    [7n, "bigint"],
+    [2n ** 63n, "bigint"],
     [{}, "object"],
     [["a"], "object"],
   ]) {
     const message = `D1_TYPE_ERROR: Type '${type}' not supported for value '${value}'`;
     assert.throws(() => db.prepare("SELECT ?").bind(value), { message });
+  }
+});
+
+test("no integer loses a digit, in either form", async () => {
+  await db.exec("CREATE TABLE ids (id INTEGER PRIMARY KEY, micros TEXT)");
+  for (const values of ["d1", "exact"] as const) {
+    const own = connect({ url: REPLICA, database, values }).withSession("first-primary");
+    const [id, micros] = [2n ** 53n + 1n, 1736418289123456];
+    const { meta } = await own.prepare("REPLACE INTO ids VALUES (?, ?)").bind(id, micros).run();
+    assert.equal(meta.last_row_id, id);
+    const select = own.prepare("SELECT * FROM ids WHERE id = ?");
+    const rows = [{ id, micros: String(micros) }];
+    assert.deepEqual((await select.bind(id).all()).results, rows);
+    const watched = await new Promise((resolve) => {
+      const watch = select.bind(id).watch(({ results }) => {
+        watch.close();
+        resolve(results);
+      });
+    });
+    assert.deepEqual(watched, rows);
+    assert.throws(() => select.bind(Number(id)), /D1_TYPE_ERROR: .* 9007199254740992, .* use a bigint/);
+    assert.equal(await own.prepare("SELECT ? AS v").bind(1e21).first("v"), 1e21);
   }
 });
 

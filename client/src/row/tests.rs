@@ -138,4 +138,6 @@ fn integer_becomes_a_float_only_exactly() {
     );
     assert!(read::<f64>(&[("f", Value::Integer(exact + 1))]).is_err());
     assert!(read::<f64>(&[("f", Value::Integer(i64::MAX))]).is_err());
+    assert!(read::<f32>(&[("f", Value::Integer(1 << 24))]).is_ok());
+    assert!(read::<f32>(&[("f", Value::Integer((1 << 24) + 1))]).is_err());
 }

@@ -337,6 +337,12 @@ mod tests {
             (r#""7""#, "7", "`t text` has another type"),
             (r#""7""#, "null", "`t text` has another type"),
             ("9007199254740993", "7.5", "`i integer` has another type"),
+            (
+                r#""r":7"#,
+                r#""r":9007199254740993"#,
+                "`r real` has another type",
+            ),
+            ("[1]", "[18446744073709551617]", "exceeds 64 bits"),
             (r#""f":true,"#, "", "`f boolean` is missing"),
             ("[1]", r#"[1],"sub":"bob""#, "no argument \"sub\""),
         ] {

@@ -6,7 +6,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value as Json};
-use tidemark_protocol::{Failure, Value};
+use tidemark_protocol::{Failure, Value, integers};
 
 /// The maximum size of a call's arguments, as JSON.
 pub const ARGUMENTS_BYTES_MAX: usize = 64 << 10;
@@ -162,7 +162,11 @@ impl TypedName {
             (ValueType::Integer | ValueType::BigInt, Json::Number(number)) => {
                 number.as_i64().map(Value::Integer)
             }
-            (ValueType::Real, Json::Number(number)) => number.as_f64().map(Value::Real),
+            (ValueType::Real, Json::Number(number)) => {
+                let real = number.as_f64()?;
+                let is_exact = number.is_f64() || format!("{real:.0}") == number.to_string();
+                is_exact.then_some(Value::Real(real))
+            }
             (ValueType::Boolean, Json::Bool(truth)) => Some(truth.into()),
             (ValueType::Blob, Json::Object(fields)) if fields.len() == 1 => {
                 let text = fields.get("base64")?.as_str()?;
@@ -216,7 +220,7 @@ pub(crate) fn arguments(declared: &[TypedName], json: &[u8]) -> Result<Vec<Value
         return Err(too_large());
     }
     let json = if json.is_empty() { b"{}" } else { json };
-    let mut given: Map<String, Json> = serde_json::from_slice(json).map_err(|error| {
+    let mut given: Map<String, Json> = integers::from_slice(json).map_err(|error| {
         Failure::bad_request(format!(
             "The arguments are not a valid JSON object: {error}"
         ))
@@ -256,9 +260,23 @@ pub(crate) fn claim(json: &Json) -> Option<Value> {
     match json {
         Json::Null => None,
         Json::Bool(truth) => Some((*truth).into()),
+        _ if integers::may_be_rounded(json) => None,
         // Accept only integers: as floats, two users' numbers could round to the same value.
         Json::Number(number) => number.as_i64().map(Value::Integer),
         Json::String(text) => (!text.is_empty()).then(|| text.into()),
         Json::Array(_) | Json::Object(_) => Some(Value::Text(json.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_whose_digits_are_lost_is_not_bound() {
+        let bound = |json| claim(&serde_json::from_str(json).expect("JSON"));
+        let exact = "[9223372036854775807]";
+        assert_eq!(bound(exact), Some(exact.into()));
+        assert_eq!(bound(r#"{"orgs":[18446744073709551617]}"#), None);
     }
 }

@@ -218,6 +218,15 @@ mod tests {
             ),
             (r#"{"type":"integer","value":-7}"#, Value::Integer(-7)),
             (r#"{"type":"float","value":7}"#, Value::Real(7.0)),
+            (
+                r#"{"type":"float","value":1736418289123456}"#,
+                Value::Integer(1_736_418_289_123_456),
+            ),
+            (r#"{"type":"float","value":1e15}"#, Value::Real(1e15)),
+            (
+                r#"{"type":"float","value":1000000000000000000}"#,
+                Value::Real(1e18),
+            ),
             (r#"{"value":0.1,"type":"float"}"#, Value::Real(0.1)),
             (
                 r#"{"type":"text","value":"7"}"#,

@@ -27,6 +27,7 @@ pub fn parse_binding(
     bounds: &QueryBounds,
 ) -> Result<Vec<Statement>, BadQuery> {
     let statements = Context::parse(form, bounds, body, |context, from| {
+        context.is_binding = true;
         from.deserialize_any(BodyVisitor(context))
     })?;
     if statements.is_empty() {

@@ -1,21 +1,7 @@
 //! The body of `query` and `raw`: `{"sql", "params"?}` or `{"batch": [{"sql", "params"?}, …]}`.
 //!
-//! Parsed in one pass straight into [`Statement`]s; bounds are checked before anything is copied. A parameter's SQL type depends on
-//! whether the request uses D1's encoding or the lossless one (`tidemark-values: exact`):
-//!
-//! | JSON                   | D1 form            | exact form                                  |
-//! |------------------------|--------------------|---------------------------------------------|
-//! | `null`                 | NULL               | NULL                                        |
-//! | `true`, `false`        | REAL 1, 0          | INTEGER 1, 0                                |
-//! | `7`                    | REAL 7.0           | INTEGER 7                                   |
-//! | `7.0`, `7e0`           | REAL 7.0           | REAL 7.0                                    |
-//! | `"x"`                  | TEXT               | TEXT                                        |
-//! | `[1, 2]`               | BLOB, modulo 256   | BLOB, only 0 to 255                         |
-//! | `{"base64": "AQI="}`   | refused            | BLOB                                        |
-//! | `{"real": "Infinity"}` | refused            | REAL, also `-Infinity`                      |
-//! | any other object       | refused            | refused                                     |
-//!
-//! In the exact form, an integer that fits `u64` but not `i64` is refused. An even larger one becomes a REAL, as in SQL. So does `-0`.
+//! Parsed in one pass straight into [`Statement`]s; bounds are checked before anything is copied.
+//! `docs/reference/values.md` says which SQL value a parameter becomes in each [`ValueForm`].
 
 use std::fmt;
 
@@ -25,6 +11,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use crate::error::{Failure, FailureKind};
+use crate::integers;
 use crate::render::ValueForm;
 use crate::value::{Statement, Value};
 
@@ -86,6 +73,9 @@ pub enum BadQuery {
         /// The reason why the value is invalid.
         reason: String,
     },
+    /// A parameter is an integer that no SQL value holds.
+    #[error("Invalid property: params => {0}")]
+    LongInteger(String),
     /// The batch has too many statements.
     #[error("the batch has more than {max} statements")]
     TooManyStatements {
@@ -122,6 +112,7 @@ impl From<BadQuery> for Failure {
             | BadQuery::Neither
             | BadQuery::Both
             | BadQuery::NoSql { .. }
+            | BadQuery::LongInteger(_)
             | BadQuery::Parameter { .. } => FailureKind::BadRequest,
             BadQuery::NoStatements => FailureKind::Sql,
             BadQuery::TooManyStatements { .. }
@@ -192,6 +183,10 @@ pub(super) struct Context {
     statement: Option<usize>,
     /// Parameters read so far, of all statements.
     values: usize,
+    /// Whether the sender is a Worker's binding, which has only doubles for numbers.
+    pub(super) is_binding: bool,
+    /// Whether a parameter is so large that the parser may have rounded an integer to get it.
+    has_large_real: bool,
     /// The validation error that aborted parsing, if any.
     refusal: Option<BadQuery>,
 }
@@ -209,11 +204,18 @@ impl Context {
             bounds: *bounds,
             statement: None,
             values: 0,
+            is_binding: false,
+            has_large_real: false,
             refusal: None,
         };
         let mut from = serde_json::Deserializer::from_slice(body);
         let parsed = read(&mut context, &mut from).and_then(|parsed| {
             from.end()?;
+            if context.has_large_real
+                && let Some(integer) = integers::first_rounded(body)
+            {
+                return Err(context.refuse(BadQuery::LongInteger(integers::too_long(integer))));
+            }
             Ok(parsed)
         });
         parsed.map_err(|error| {
@@ -460,24 +462,26 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
-        Ok(if self.is_exact() {
-            Value::Integer(value)
-        } else {
-            Value::Real(value as f64)
-        })
+        if self.is_exact() {
+            return Ok(Value::Integer(value));
+        }
+        if self.context.is_binding && value.unsigned_abs() > integers::SAFE_MAX {
+            return Err(self.refuse(format!(
+                "{value} is beyond 2^53, so JavaScript may have rounded it: bind it as a string"
+            )));
+        }
+        Ok(integers::real_if_small(value))
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
-        if !self.is_exact() {
-            return Ok(Value::Real(value as f64));
-        }
         match i64::try_from(value) {
-            Ok(integer) => Ok(Value::Integer(integer)),
-            Err(_) => Err(self.refuse(format!("{value} exceeds 64 bits signed"))),
+            Ok(integer) => self.visit_i64(integer),
+            Err(_) => Err(self.refuse(integers::too_long(&value.to_string()))),
         }
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
+        self.context.has_large_real |= integers::exceeds_integers(value);
         Ok(Value::Real(value))
     }
 

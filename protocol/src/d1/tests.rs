@@ -139,17 +139,17 @@ fn deep_nesting_is_refused_not_followed() {
 }
 
 #[test]
-fn parameters_in_d1_form_are_doubles_text_blobs_and_null() {
+fn small_numbers_in_d1_form_are_doubles() {
     for (json, want) in [
         ("null", Value::Null),
         ("1", Value::Real(1.0)),
         ("-1", Value::Real(-1.0)),
         ("1.5", Value::Real(1.5)),
-        ("9007199254740993", Value::Real(9_007_199_254_740_992.0)),
-        (
-            "18446744073709551615",
-            Value::Real(18_446_744_073_709_551_616.0),
-        ),
+        ("-999999999999999", Value::Real(-999_999_999_999_999.0)),
+        ("1000000000000000", Value::Integer(1_000_000_000_000_000)),
+        ("9007199254740993", Value::Integer(9_007_199_254_740_993)),
+        ("-9223372036854775808", Value::Integer(i64::MIN)),
+        ("1e20", Value::Real(1e20)),
         ("true", Value::Real(1.0)),
         ("false", Value::Real(0.0)),
         (r#""""#, Value::Text(String::new())),
@@ -178,6 +178,26 @@ fn parameters_in_d1_form_are_doubles_text_blobs_and_null() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn integer_that_would_be_or_may_have_been_rounded_is_refused() {
+    for form in [ValueForm::D1, ValueForm::Exact] {
+        for json in [
+            "9223372036854775808",
+            "-9223372036854775809",
+            "123456789012345678901234567890",
+        ] {
+            let text = parameter(form, json).expect_err(json);
+            assert!(text.contains(&format!("{json} exceeds 64 bits")), "{text}");
+        }
+    }
+    let binds = |form, integer: i64| {
+        let body = json!({ "sql": "s", "params": [integer] }).to_string();
+        parse_binding(body.as_bytes(), form, &QueryBounds::default()).is_ok()
+    };
+    assert!(binds(ValueForm::D1, (1 << 53) - 1) && binds(ValueForm::Exact, i64::MAX));
+    assert!(!binds(ValueForm::D1, 1 << 53) && !binds(ValueForm::D1, -(1 << 53)));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 
 use super::ValueForm;
 use crate::ValueRef;
+use crate::integers::SAFE_MAX;
 
 /// Writes a SQL value as JSON in the given `form`.
 #[inline]
@@ -15,6 +16,12 @@ pub fn value(out: &mut Vec<u8>, value: ValueRef<'_>, form: ValueForm) {
     match (value, form) {
         (ValueRef::Null, _) => out.extend_from_slice(b"null"),
         (ValueRef::Integer(number), _) => integer(out, number),
+        // Without an exponent it would come back as an INTEGER, with other last digits.
+        (ValueRef::Real(real), ValueForm::D1)
+            if real.abs() > SAFE_MAX as f64 && real.abs() < 1e21 =>
+        {
+            out.extend_from_slice(format!("{real:e}").as_bytes());
+        }
         (ValueRef::Real(real), ValueForm::D1) => double(out, real),
         (ValueRef::Real(real), ValueForm::Exact) => real_exact(out, real),
         (ValueRef::Text(bytes), _) => text(out, bytes),

@@ -1,6 +1,7 @@
 //! Writes the `meta` of each statement's result.
 
 use super::{ServedBy, StatementStatistics, json};
+use crate::integers::SAFE_MAX;
 
 /// The most double-quoted strings that one `meta` lists.
 const STRINGS_MAX: usize = 10;
@@ -10,12 +11,14 @@ const STRINGS_MAX: usize = 10;
 pub(super) struct Meta {
     /// The pre-rendered JSON from the end of `results` up to the first number. It is the same for every statement.
     head: Vec<u8>,
+    /// Whether the reader makes a double of every number.
+    is_for_doubles: bool,
     /// The double-quoted words that SQLite took for strings.
     strings: Vec<String>,
 }
 
 impl Meta {
-    pub(super) fn new(served_by: &ServedBy) -> Self {
+    pub(super) fn new(served_by: &ServedBy, is_for_doubles: bool) -> Self {
         let mut head = Vec::with_capacity(160);
         head.extend_from_slice(br#","success":true,"meta":{"served_by":"tidemark""#);
         head.extend_from_slice(br#","served_by_region":"#);
@@ -24,7 +27,11 @@ impl Meta {
         json::boolean(&mut head, served_by.primary);
         head.extend_from_slice(br#","timings":{"sql_duration_ms":"#);
         let strings = Vec::new();
-        Self { head, strings }
+        Self {
+            head,
+            is_for_doubles,
+            strings,
+        }
     }
 
     pub(super) fn add_string(&mut self, word: &str) {
@@ -59,7 +66,12 @@ impl Meta {
         out.extend_from_slice(br#","changes":"#);
         json::integer(out, changes);
         out.extend_from_slice(br#","last_row_id":"#);
-        json::integer(out, last_row_id);
+        if self.is_for_doubles && last_row_id.unsigned_abs() > SAFE_MAX {
+            // An error would rule out every insert of such a rowid.
+            json::string(out, &last_row_id.to_string());
+        } else {
+            json::integer(out, last_row_id);
+        }
         out.extend_from_slice(br#","changed_db":"#);
         json::boolean(out, changed_db);
         out.extend_from_slice(br#","size_after":"#);

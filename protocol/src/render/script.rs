@@ -27,7 +27,7 @@ impl ScriptRenderer {
     /// A renderer for one request.
     pub fn new(served_by: &ServedBy) -> Self {
         Self {
-            meta: Meta::new(served_by),
+            meta: Meta::new(served_by, false),
             sum: None,
             tally: Tally::default(),
             out: b"[]".to_vec(),

@@ -170,12 +170,39 @@ fn names_are_escaped_once_per_column() {
 }
 
 #[test]
+fn binding_gets_no_integer_that_javascript_would_round() {
+    let served_by = ServedBy {
+        region: "WEUR".to_owned(),
+        primary: true,
+    };
+    let shape = AnswerShape {
+        rows: RowShape::Arrays,
+        elements: Elements::Texts,
+    };
+    let new = |form| Renderer::new(shape, form, AnswerBounds::default(), &served_by);
+    let select = |form, n| run(&mut new(form), &["n"], &[&[ValueRef::Integer(n)]]);
+    assert_eq!(select(ValueForm::D1, (1 << 53) - 1), Ok(()));
+    assert_eq!(select(ValueForm::D1, 1 << 53), Err(AnswerLimit::Integer));
+    assert_eq!(select(ValueForm::D1, i64::MIN), Err(AnswerLimit::Integer));
+    assert_eq!(select(ValueForm::Exact, i64::MIN), Ok(()));
+
+    let mut sink = new(ValueForm::D1);
+    sink.begin_statement();
+    let inserted = StatementStatistics {
+        last_row_id: i64::MAX,
+        ..STATISTICS
+    };
+    sink.end_statement(&inserted).unwrap();
+    let answer: Json = serde_json::from_slice(sink.recorded()).unwrap();
+    assert_eq!(answer[0]["meta"]["last_row_id"], i64::MAX.to_string());
+}
+
+#[test]
 fn numbers_in_d1_form_are_javascripts() {
     for (integer, want) in [
         (0, "0"),
         (-7, "-7"),
         (1 << 53, "9007199254740992"),
-        // JavaScript reads the nearest double, others the number that is stored.
         ((1 << 53) + 1, "9007199254740993"),
         (i64::MAX, "9223372036854775807"),
         (i64::MIN, "-9223372036854775808"),
@@ -188,7 +215,9 @@ fn numbers_in_d1_form_are_javascripts() {
         (0.1, "0.1"),
         (-1.5, "-1.5"),
         (1e21, "1e+21"),
-        (1e20, "100000000000000000000"),
+        (1e20, "1e20"),
+        (9_007_199_254_740_991.0, "9007199254740991"),
+        (-1_152_921_504_606_846_976.0, "-1.152921504606847e18"),
         (1e-7, "1e-7"),
         (f64::MAX, "1.7976931348623157e+308"),
         (5e-324, "5e-324"),

@@ -24,7 +24,10 @@ pub(crate) struct Mismatch {
 pub(crate) fn as_bound(table: &Table, path: Path, statements: &[Statement]) -> Vec<Statement> {
     let mut statements = statements.to_vec();
     for value in statements.iter_mut().flat_map(|each| &mut each.values) {
-        round(table, path, value);
+        // A REAL's text has only 15 digits.
+        if !matches!(value, Value::Integer(it) if it.unsigned_abs() >= 10_u64.pow(15)) {
+            round(table, path, value);
+        }
     }
     statements
 }
@@ -123,13 +126,14 @@ fn as_reported(table: &Table, path: Path, mut answer: Answer) -> Answer {
 }
 
 /// Converts a number to a JavaScript number, on the paths for which the table of differences lists this.
+/// The binding's route is asked for exact values, since it refuses large integers in D1's form.
 fn round(table: &Table, path: Path, value: &mut Value) {
     let rounded = match *value {
         Value::Integer(integer) => Value::Real(integer as f64),
         Value::Real(real) if real.is_infinite() => Value::Null,
         Value::Null | Value::Real(_) | Value::Text(_) | Value::Blob(_) => return,
     };
-    if table.applies(path, Rule::Numbers) {
+    if path != Path::Binding && table.applies(path, Rule::Numbers) {
         *value = rounded;
     }
 }

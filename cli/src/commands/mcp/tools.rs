@@ -14,6 +14,7 @@ use tidemark_client::{
     Batch, Bookmark, Client, CompareQuery, Comparison, HistorySearch, Moment, ObjectDifference,
     Past, Value,
 };
+use tidemark_protocol::integers::SAFE_MAX;
 use tidemark_protocol::pattern::NamePattern;
 use tidemark_protocol::table_rights::LISTING;
 
@@ -511,9 +512,15 @@ fn parameter(value: &Json) -> anyhow::Result<Value> {
     Ok(match value {
         Json::Null => Value::Null,
         Json::Bool(flag) => (*flag).into(),
-        Json::Number(number) => number
-            .as_i64()
-            .map_or_else(|| number.as_f64().into(), Value::from),
+        Json::Number(number) => {
+            // Most programs that call tools are written in JavaScript.
+            let real = number.as_f64().unwrap_or_default();
+            ensure!(
+                real.abs() <= SAFE_MAX as f64,
+                own("a number beyond 2^53 may be rounded on its way here: write it in the SQL")
+            );
+            number.as_i64().map_or(real.into(), Value::from)
+        }
         Json::String(text) => text.as_str().into(),
         Json::Array(_) | Json::Object(_) => {
             anyhow::bail!(own(

@@ -1,7 +1,7 @@
 /** Compares rows and arguments by their JSON. */
 
 import { TidemarkError } from "../error.js";
-import { encode } from "../values.js";
+import { encode, roundingOf } from "../values.js";
 
 export type Rows = readonly Readonly<Record<string, unknown>>[];
 
@@ -72,6 +72,8 @@ export function refusalOf(name: string, args: object): TidemarkError | undefined
 }
 
 function flawIn(value: unknown): string | undefined {
+  const rounding = roundingOf(value);
+  if (rounding) return `has ${rounding}`;
   if (typeof value === "bigint" && BigInt.asIntN(64, value) !== value) return `has an integer beyond 64 bits: ${value}`;
   if (typeof value === "string" && LONE_SURROGATE.test(value)) return "has a lone surrogate, such as half an emoji";
   if (typeof value !== "object" || value === null || ArrayBuffer.isView(value) || "toJSON" in value) return undefined;

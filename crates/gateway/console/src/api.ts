@@ -175,7 +175,7 @@ export async function post<Result>(path: string, body: object = {}, time: Sent =
 function opened({ status, headers, text }: Reply, exact = false): unknown {
   let envelope: { success?: boolean; result: unknown; errors?: { message: string }[] };
   try {
-    envelope = decode(text, exact ? "exact" : "d1") as typeof envelope;
+    envelope = (exact ? decode(text, "exact") : JSON.parse(text)) as typeof envelope;
   } catch {
     throw new ApiError(`The node answered ${status} with something unreadable`, status, null);
   }

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use tidemark_protocol::Value;
+use tidemark_protocol::integers;
 
 use super::{
     Argument, Batch, Condition, Message, NamedArgument, Request, SocketRequest, Stmt, Text,
@@ -245,6 +246,13 @@ impl TryFrom<ValueFields> for Argument {
                 Value::Integer(text.parse().map_err(wrong)?)
             }
             (ValueType::Integer, value) => Value::Integer(typed(value)?),
+            // JavaScript's clients call every number a float.
+            (ValueType::Float, Some(Json::Number(number)))
+                if let Some(integer) = number.as_i64()
+                    && integer.unsigned_abs() <= integers::SAFE_MAX =>
+            {
+                integers::real_if_small(integer)
+            }
             (ValueType::Float, value) => Value::Real(typed(value)?),
             (ValueType::Text, value) => Value::Text(typed(value)?),
             (ValueType::Blob, _) => {

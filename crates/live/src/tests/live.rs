@@ -172,6 +172,10 @@ async fn malformed_message_ends_only_its_own_watch_and_names_the_field() {
     for (fields, words) in [
         (r#""watch","sql":"","every":5000"#, "every: "),
         (r#""watch","sql":"","params":[1,"\ud83d"]"#, "params[1]: "),
+        (
+            r#""watch","sql":"","params":[18446744073709551617]"#,
+            "exceeds 64 bits",
+        ),
         (r#""watch","sql":"","after":"now""#, "after: "),
         (r#""watch""#, "`sql`"),
         (r#""changes","until":"now""#, "until: "),

@@ -21,6 +21,7 @@ use tidemark_gateway::http::sockets::SUBSCRIBER_BYTES;
 use tidemark_gateway::http::web_socket::Upgrade;
 use tidemark_gateway::metrics::Route;
 use tidemark_protocol::d1::invalid_property;
+use tidemark_protocol::integers;
 use tidemark_protocol::live::{ETag, WatchMessage};
 use tidemark_protocol::render::ValueForm;
 use tidemark_protocol::{Bookmark, Failure, FailureKind, ReadContract};
@@ -167,7 +168,7 @@ pub(super) fn parameters(
 
     let query = head.uri.query().unwrap_or_default();
     let url: Parameters = parse_query(query)?;
-    let params = serde_json::from_str(url.params.as_deref().unwrap_or("[]"));
+    let params = integers::from_slice(url.params.as_deref().unwrap_or("[]").as_bytes());
     let params = params.map_err(|error| invalid_property("params", error))?;
     let resumed = last_event_id(&head.headers)?;
     let watch = url.sql.map(|sql| WatchMessage {

@@ -3,6 +3,7 @@
 use anyhow::{Context, bail};
 use serde_json::{Value as Json, json};
 
+use super::shell::value as exact_value;
 use super::{Database, Outcome, Path, list, lists, objects, text};
 use crate::oracle::Answer;
 use crate::program::{Statement, Value};
@@ -27,6 +28,12 @@ impl D1 {
     pub(super) async fn run(&mut self, statements: &[Statement]) -> anyhow::Result<Outcome> {
         let (url, header) = self.address();
         let request = self.database.http.post(url).header(header, &self.bookmark);
+        let form = if self.path == Path::Binding {
+            "exact"
+        } else {
+            "d1"
+        };
+        let request = request.header("tidemark-values", form);
         let response = request.body(self.body(statements)).send().await?;
         if let Some(bookmark) = response.headers().get(header) {
             bookmark.to_str()?.clone_into(&mut self.bookmark);
@@ -68,7 +75,11 @@ impl D1 {
 
     fn body(&self, statements: &[Statement]) -> String {
         let one = |statement: &Statement| {
-            let params: Vec<_> = statement.values.iter().map(parameter).collect();
+            let params: Vec<_> = statement
+                .values
+                .iter()
+                .map(|it| self.parameter(it))
+                .collect();
             json!({ "sql": statement.sql, "params": params })
         };
         let all = || statements.iter().map(one).collect::<Json>();
@@ -88,21 +99,29 @@ impl D1 {
             for name in list(&rows["columns"])? {
                 answer.columns.push(text(name)?.to_owned());
             }
-            answer.rows = lists(&rows["rows"], value)?;
+            let read = if self.path == Path::Binding {
+                exact_value
+            } else {
+                value
+            };
+            answer.rows = lists(&rows["rows"], read)?;
         }
         answer.changes = meta["changes"].as_i64();
         answer.last_rowid = meta["last_row_id"].as_i64();
         Ok(answer)
     }
-}
 
-fn parameter(value: &Value) -> Json {
-    match value {
-        Value::Null => Json::Null,
-        Value::Integer(integer) => json!(integer),
-        Value::Real(real) => json!(real),
-        Value::Text(text) => json!(text),
-        Value::Blob(bytes) => json!(bytes),
+    fn parameter(&self, value: &Value) -> Json {
+        match value {
+            Value::Null => Json::Null,
+            Value::Integer(integer) => json!(integer),
+            Value::Real(real) if real.is_infinite() && self.path == Path::Binding => {
+                json!({ "real": if *real > 0.0 { "Infinity" } else { "-Infinity" } })
+            }
+            Value::Real(real) => json!(real),
+            Value::Text(text) => json!(text),
+            Value::Blob(bytes) => json!(bytes),
+        }
     }
 }
 

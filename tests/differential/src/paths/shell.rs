@@ -114,7 +114,7 @@ async fn read_step(output: &mut Lines<BufReader<ChildStdout>>) -> anyhow::Result
     Ok(None)
 }
 
-fn value(json: &Json) -> anyhow::Result<Value> {
+pub(super) fn value(json: &Json) -> anyhow::Result<Value> {
     Ok(match json {
         Json::Null => Value::Null,
         Json::Number(number) => match number.as_i64() {

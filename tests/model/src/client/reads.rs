@@ -127,9 +127,26 @@ impl Client<'_> {
         Ok(())
     }
 
+    /// Binds an integer of 16 to 19 digits in D1's form. It must mean the same as in the SQL.
+    async fn read_large_integer(&self, database: &Database) -> Result<(), Violation> {
+        let start = self.random.pick(&[10_i64.pow(15), 1 << 53, i64::MAX - 100]);
+        let integer = (start + self.random.pick(&[0, 1, 7, 99])) * self.random.pick(&[1, -1]);
+        let sql =
+            |value: &str| format!("SELECT {value} AS id, {value} || '' AS digits FROM counter");
+        let request = ApiRequest::get(&database.uuid, "query")
+            .parameter("sql", &sql("?1"))
+            .parameter("params", &format!("[{integer}]"))
+            .token(self.token_for(database));
+        let work = Work::Sql(None, vec![sql(&integer.to_string())]);
+        self.read_rows(database, work, request).await
+    }
+
     pub(super) async fn read_by_get(&self, database: &Database) -> Result<(), Violation> {
         if !database.is_suspended() && !self.run.cluster.has_old_nodes() && self.random.one_in(4) {
             return self.read_by_table_tokens(database).await;
+        }
+        if !self.run.cluster.has_old_nodes() && self.random.one_in(4) {
+            return self.read_large_integer(database).await;
         }
         let Some(sql) = self.watchable_query(database) else {
             return Ok(());

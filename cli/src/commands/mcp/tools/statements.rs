@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Stdio;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 use tidemark_apps::{Claims, Definition, Transaction, parse_statements};
 use tidemark_client::Error;
+use tidemark_protocol::integers;
 use tidemark_protocol::live::Precondition;
 use tidemark_protocol::sql::Carry;
 
@@ -55,6 +56,11 @@ impl Tools {
 
     /// Runs a definition as a node does for a user with these claims, but with the agent's token.
     pub(super) async fn call_statement(&self, call: CallArguments) -> anyhow::Result<String> {
+        let given = call.claims.iter().chain(&call.arguments).flatten();
+        ensure!(
+            !given.map(|it| it.1).any(integers::may_be_rounded),
+            own("a number in claims or arguments exceeds 64 bits, and would lose digits")
+        );
         let info = find_database(&self.client, Some(&call.database)).await?;
         let database = self.client.database(&info.uuid);
         let definition = if let Some(text) = &call.statements {
@@ -71,7 +77,10 @@ impl Tools {
         // As in a token, an empty claim counts as missing.
         let claims = call.claims.into_iter().flatten().filter(|it| it.1 != "");
         let claims = Claims::from_iter(claims.map(|(name, it)| {
-            let value = parameter(&it).unwrap_or_else(|_| it.to_string().into());
+            let value = match it.as_i64() {
+                Some(integer) => integer.into(),
+                None => parameter(&it).unwrap_or_else(|_| it.to_string().into()),
+            };
             (name, value)
         }));
         let arguments = serde_json::to_vec(&call.arguments.unwrap_or_default())?;

@@ -26,6 +26,7 @@ use tidemark_gateway::http::paths::parse_fields;
 use tidemark_gateway::http::web_socket::{HELLO_TIMEOUT, Socket, Upgrade, close};
 use tidemark_protocol::Failure;
 use tidemark_protocol::d1::malformed;
+use tidemark_protocol::integers;
 use tidemark_protocol::live::{ClientMessage, MESSAGE_BYTES_MAX, WatchMessage};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data};
@@ -218,7 +219,11 @@ impl Connection {
     /// Handles a frame. Returns a pong for a ping, and an error message for each watch or stream that it refuses.
     fn receive(&mut self, frame: Frame) -> Result<Vec<Message>, Failure> {
         let mut replies = Vec::new();
-        for message in self.decode(frame, |text| serde_json::from_str(text), &mut replies)? {
+        for message in self.decode(
+            frame,
+            |text| integers::from_slice(text.as_bytes()),
+            &mut replies,
+        )? {
             replies.extend(self.apply(message)?);
         }
         Ok(replies)
