@@ -19,7 +19,7 @@ use std::ffi::CString;
 
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::dump::quoted;
-use tidemark_protocol::sql::{head, tokens, unquoted};
+use tidemark_protocol::sql::{external_content, head, tokens, unquoted};
 use tidemark_protocol::{Value, ValueRef};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -140,7 +140,23 @@ impl Alteration {
         table.run(RELEASE)?;
         sql.open_temporary().map_err(RunError::Storage)?;
         let table = self.table(&sql.connection, statement);
-        rebuild::rebuild(table, present, &after, enforces_keys)
+        let searched = table.searched_columns(present)?;
+        let hashes = searched
+            .iter()
+            .map(|(at, _)| Ok(table.values(present, *at, None)?.hash));
+        let hashes = hashes.collect::<Result<Vec<_>, RunError>>()?;
+        rebuild::rebuild(table, present, &after, enforces_keys)?;
+        for ((at, index), hash) in searched.into_iter().zip(hashes) {
+            if table.values(&after, at, None)?.hash != hash {
+                let message = format!(
+                    "the statement would change values of {}.{} that the search index {index} has; drop the index first, and \
+                     create and rebuild it afterwards",
+                    table.name, after.columns[at].name
+                );
+                return Err(error_with_code(message, Code(Code::ERROR), statement));
+            }
+        }
+        Ok(())
     }
 
     fn table<'a>(&'a self, connection: &'a Connection, statement: usize) -> Table<'a> {
@@ -309,6 +325,28 @@ impl Table<'_> {
     /// Whether the table's database has a table of this name.
     fn schema_has_table(self, name: &str) -> Result<bool, RunError> {
         Ok(!self.pragma("table_info", name)?.is_empty())
+    }
+
+    /// Returns each column that an FTS5 table has as external content, with that table's name.
+    fn searched_columns(self, definition: &Definition) -> Result<Vec<(usize, String)>, RunError> {
+        let schema = self.qualified("sqlite_schema");
+        let tables =
+            format!("SELECT name, sql FROM {schema} WHERE type = 'table' AND rootpage = 0");
+        let mut searched = Vec::new();
+        for row in self.rows(&tables, &[])? {
+            let index = text(&row[0]);
+            let content = external_content(&text(&row[1]));
+            if content.is_some_and(|it| it.eq_ignore_ascii_case(self.name)) {
+                for column in self.pragma("table_info", &index)? {
+                    let name = text(&column[1]);
+                    let at = definition
+                        .names()
+                        .position(|it| it.eq_ignore_ascii_case(&name));
+                    searched.extend(at.map(|at| (at, index.clone())));
+                }
+            }
+        }
+        Ok(searched)
     }
 
     /// Hashes a column's values under the table's current definition. `affinity` is the new affinity, if it differs.

@@ -61,6 +61,23 @@ fn values_take_the_new_type_in_every_kind_of_table() {
 }
 
 #[test]
+fn values_that_a_search_index_has_do_not_change() {
+    let mut node = with(
+        "CREATE TABLE t(n TEXT, a TEXT); INSERT INTO t VALUES ('01', '007');
+         CREATE VIRTUAL TABLE f USING fts5(A, content = 'T'); INSERT INTO f(f) VALUES ('rebuild')",
+    );
+    let refused = node.refused(&format!("{ALTER} INTEGER"));
+    assert!(
+        refused.contains("t.a that the search index f has"),
+        "{refused}"
+    );
+    node.commit("ALTER TABLE t ALTER COLUMN n TO n INTEGER");
+    assert_eq!(node.read("SELECT a FROM f('007')").1.text(), "007");
+    node.commit(&format!("DROP TABLE f; {ALTER} INTEGER"));
+    assert_eq!(node.read(VALUES).1.text(), "7");
+}
+
+#[test]
 fn what_would_break_a_constraint_is_refused_and_changes_nothing() {
     for (schema, definition, words) in [
         (
