@@ -7,13 +7,15 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use tidemark_gateway::http::envelope;
+use tidemark_protocol::sql::{Verb, head};
 
 use super::batch::Outcome;
+use super::classify::only_statement;
 use super::job::Job;
 use super::refusal::refusal;
 use super::resume_after_move;
 use super::stream::{Stop, Stream};
-use super::wire::{Batch, Refusal, Request};
+use super::wire::{Batch, Refusal, Request, Text};
 use super::{batch, baton, results};
 
 /// The initial capacity of a response body, enough for a point read.
@@ -40,6 +42,10 @@ pub(super) async fn pipeline_answer(
             Err(refusal("STREAM_CLOSED", "the stream was closed"))
         } else if let Some(result) = elsewhere.pop() {
             result
+        } else if let Some(text) = last_text(request, &requests[at + 1..])
+            && let Err(refused) = refuse_lost_begin(stream, text)
+        {
+            Err(refused)
         } else {
             match perform(stream, request).await {
                 Err(Stop::Moved(done)) => {
@@ -75,6 +81,38 @@ pub(super) async fn pipeline_answer(
     write(&mut body, &baton);
     body.extend_from_slice(br#","base_url":null}"#);
     Ok(envelope::json(StatusCode::OK, Body::from(body)))
+}
+
+/// Returns the SQL of a request that has only one text, if the `later` ones close the stream and
+/// run nothing before that.
+fn last_text<'r>(request: &'r Request, later: &[Request]) -> Option<&'r Text> {
+    let text = match request {
+        Request::Execute { stmt } => &stmt.text,
+        Request::Sequence { text } => text,
+        Request::Batch { batch } if batch.steps.len() == 1 => &batch.steps[0].stmt.text,
+        Request::Batch { .. }
+        | Request::Close
+        | Request::Describe { .. }
+        | Request::StoreSql { .. }
+        | Request::CloseSql { .. }
+        | Request::GetAutocommit => return None,
+    };
+    let is_idle = |it: &&Request| matches!(it, Request::GetAutocommit | Request::CloseSql { .. });
+    (later.iter().find(|it| !is_idle(it)) == Some(&Request::Close)).then_some(text)
+}
+
+/// Fails if a stream's last text only begins a transaction. The client would take its next
+/// statements for a part of that, and each would commit at once.
+pub(super) fn refuse_lost_begin(stream: &Stream<'_>, text: &Text) -> Result<(), Refusal> {
+    let begins = |sql: &str| {
+        matches!(head(sql).verb, Verb::Begin | Verb::Savepoint) && only_statement(sql).is_ok()
+    };
+    if !(stream.is_autocommit() && stream.sql(text).is_ok_and(begins)) {
+        return Ok(());
+    }
+    let text = "no transaction has begun, because the client closes its connection right after this statement. Use the client's \
+                own call for transactions, such as transaction() or batch(). In Python, run BEGIN before a SAVEPOINT";
+    Err(refusal("TRANSACTION_CLOSED", text))
 }
 
 /// Runs a request. Returns the value of its response, if it has one.

@@ -11,7 +11,7 @@ use tidemark_gateway::http::envelope;
 use super::job::Job;
 use super::refusal;
 use super::resume_after_move::whole_batch;
-use super::run_requests::batch_result;
+use super::run_requests::{batch_result, refuse_lost_begin};
 use super::stream::{Stop, Stream};
 use super::wire::{Batch, Request, Stmt};
 
@@ -39,7 +39,7 @@ pub(super) async fn answer(
 ) -> Result<Response, Stop> {
     let result = match whole {
         V1Request::Stmt(stmt) => {
-            let ready = stream.bind_stmt(stmt);
+            let ready = refuse_lost_begin(stream, &stmt.text).and_then(|()| stream.bind_stmt(stmt));
             stream.execute(stmt, ready).await?
         }
         V1Request::Batch(batch) => {

@@ -96,6 +96,41 @@ async fn counters_and_settings_go_with_their_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_would_end_with_its_first_statement_does_not_begin() {
+    let (cell, leader) = with_shop().await;
+    let node = &cell.voters[leader];
+    let (ask, close) = (
+        json!({ "type": "get_autocommit" }),
+        json!({ "type": "close" }),
+    );
+    let said = "no transaction has begun";
+    for (begin, end) in [
+        ("BEGIN", "COMMIT"),
+        ("begin immediate;", "ROLLBACK"),
+        ("SAVEPOINT a", "RELEASE a"),
+    ] {
+        let stmt = json!({ "stmt": { "sql": begin } });
+        for lone in [
+            execute(begin),
+            json!({ "type": "sequence", "sql": begin }),
+            json!({ "type": "batch", "batch": { "steps": [stmt] } }),
+        ] {
+            let answer = pipeline(node, &Value::Null, &json!([lone, ask, close])).await;
+            assert!(answer["results"][0].to_string().contains(said), "{answer}");
+        }
+        let answer = post(node, "/db/shop/v1/execute", &[], &stmt).await.json;
+        assert!(answer.to_string().contains(said), "{answer}");
+        for empty in [
+            json!([execute(begin), execute(end), close]),
+            json!([{ "type": "sequence", "sql": format!("{begin}; {end}") }, close]),
+        ] {
+            let answer = pipeline(node, &Value::Null, &empty).await;
+            assert!(!answer.to_string().contains("error"), "{answer}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn transactions_begin_and_end_where_sqlite_has_them_begin_and_end() {
     let (cell, _) = with_shop().await;
     let (mut ada, mut bob) = (RoamingStream::new(&cell), RoamingStream::new(&cell));
