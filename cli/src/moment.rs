@@ -4,21 +4,25 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tidemark_client::{Bookmark, Moment, MomentError, ShortBookmark};
 
-use crate::terminal::note;
-
 /// How far a node's clock may be ahead of this machine's.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
+/// Why a text names no point in a history.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum BadMoment {
+    #[error(transparent)]
+    Malformed(#[from] MomentError),
+    #[error("'{0}' is in the future: it is now {1}. Check the time zone, or write 'now'")]
+    Future(String, String),
+}
+
 /// Parses a point in a database's history, such as `5m ago`, a date or a bookmark. A time without a UTC offset is local.
-///
-/// A time in the future selects the newest state, and prints a warning because it is probably a mistake.
-pub(crate) fn parse(text: &str) -> Result<Moment, MomentError> {
+pub(crate) fn parse(text: &str) -> Result<Moment, BadMoment> {
     let moment = Moment::parse_in(text, &TimeZone::system())?;
     let now = Timestamp::now();
     let latest_ms = now.as_millisecond().unsigned_abs() + CLOCK_SKEW_MS;
     if matches!(moment, Moment::Time(time_ms) if time_ms > latest_ms) {
-        let now = local(&now.to_string());
-        note!("warning: '{text}' is in the future: it is now {now}");
+        return Err(BadMoment::Future(text.to_owned(), local(&now.to_string())));
     }
     Ok(moment)
 }
@@ -34,4 +38,19 @@ pub(crate) fn local(time: &str) -> String {
 
 pub(crate) fn short(bookmark: Bookmark) -> ShortBookmark {
     bookmark.claimed().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::SignedDuration;
+
+    use super::*;
+
+    #[test]
+    fn only_a_few_seconds_may_lie_ahead() {
+        let ahead =
+            |seconds| parse(&(Timestamp::now() + SignedDuration::from_secs(seconds)).to_string());
+        assert!(matches!(ahead(5), Ok(Moment::Time(_))));
+        assert!(matches!(ahead(3600), Err(BadMoment::Future(..))));
+    }
 }

@@ -5,9 +5,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
-use tidemark_protocol::{Bookmark, Moment, MomentError};
+use tidemark_protocol::{Bookmark, Moment};
 
 use super::mode::Mode;
+use crate::moment::BadMoment;
 
 /// What `.help` prints.
 pub(crate) const HELP: &str = "\
@@ -120,7 +121,7 @@ pub(crate) enum DotCommandError {
     #[error("'{name}' is not a command of this shell: see .help")]
     Unknown { name: String },
     #[error(transparent)]
-    Moment(#[from] MomentError),
+    Moment(#[from] BadMoment),
     #[error("{name} takes {wants}, got '{got}'")]
     Argument {
         name: &'static str,
@@ -246,7 +247,7 @@ fn parse_watch(text: &str) -> Option<DotCommand> {
 }
 
 /// Reads a moment, if there is one. It may be in quotes, as on a command line.
-fn moment(text: &str) -> Result<Option<Moment>, MomentError> {
+fn moment(text: &str) -> Result<Option<Moment>, BadMoment> {
     let bare = text.trim().trim_matches(['\'', '"']);
     (!text.is_empty())
         .then(|| crate::moment::parse(bare))

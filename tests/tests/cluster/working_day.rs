@@ -175,12 +175,13 @@ async fn restore(user: &User, before: &str) {
     assert!(user.towns("shop").await.contains("no such table"));
     user.is_refused("tidemark db restore shop --to '1h ago'", "was made at")
         .await;
-    for (moment, is_future) in [("2999-01-01", true), ("now", false)] {
-        let line = format!("tidemark db restore shop --dry-run --to {moment}");
-        let ran = user.types(&line).await;
-        assert!(ran.success(), "{ran:?}");
-        assert_eq!(ran.err.contains("is in the future"), is_future, "{ran:?}");
-    }
+    user.is_refused(
+        "tidemark db restore shop --to 2999-01-01",
+        "is in the future",
+    )
+    .await;
+    user.runs("tidemark db restore shop --dry-run --to now")
+        .await;
 
     let restored = user.runs(&restore).await;
     assert_eq!(user.towns("shop").await, TOWNS);
