@@ -97,7 +97,7 @@ enum Command {
 
 #[derive(clap::Args, Debug)]
 struct Checks {
-    /// Commit this migration even if dropping a table costs or doubles rows of another, or a search index no longer matches its content
+    /// Commit this migration even if dropping a table costs or doubles rows of another, loses a trigger or a unique index, or leaves a search index stale
     #[arg(long, value_name = "MIGRATION")]
     skip_row_check: Vec<String>,
     /// Apply a migration even if another tool's table lists it as failed, or may list it under an earlier name
@@ -220,7 +220,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                 let migrations = apply::pending(plan, ledger, &checks).await?;
                 match is_trial {
                     true => {
-                        changed_files::check(plan, &checks, !migrations.is_empty())?;
+                        changed_files::check(plan, &checks)?;
                         trial::run(&args, &migrations, plan.recorded(), ledger).await
                     }
                     false => {
@@ -291,7 +291,6 @@ impl ProjectArgs {
             None => binding.folder()?,
         };
         folder.uses_wrangler = binding.is_configured();
-        folder.note = terminal::print_note;
         Ok((folder, binding))
     }
 }

@@ -65,6 +65,7 @@ pub(crate) fn intended_name(path: &str) -> Option<String> {
     let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
     let extension = extension.to_ascii_lowercase();
     if name.starts_with(['.', '#'])
+        || stem.to_ascii_lowercase().ends_with("readme")
         || DATA_EXTENSIONS.contains(&&*extension)
         || CODE_EXTENSIONS.contains(&&*extension)
     {

@@ -1,7 +1,6 @@
 //! Lists, reads and creates the files in the folder of migrations.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -26,8 +25,6 @@ pub struct Folder {
     pub path: PathBuf,
     /// Whether the database is in wrangler's configuration, so that wrangler may apply these files too.
     pub uses_wrangler: bool,
-    /// Tells the user of a subfolder that cannot be read. The default prints nothing.
-    pub note: fn(fmt::Arguments<'_>),
     /// wrangler's `migrations_pattern`, relative to `path`.
     pattern: Option<Pattern>,
 }
@@ -42,7 +39,6 @@ impl Folder {
         Ok(Self {
             path,
             uses_wrangler: false,
-            note: |_| {},
             pattern: pattern.map(parse).transpose()?,
         })
     }
@@ -72,8 +68,13 @@ impl Folder {
     /// Returns the files that look like migrations but have a wrong extension, except backups of an existing file.
     pub fn misnamed(&self) -> anyhow::Result<Vec<String>> {
         let paths = self.paths()?;
+        let would_run = |name: String| {
+            let kind = FileName::of(&name).map(|it| it.kind);
+            let is_chosen = self.matches(&name).unwrap_or(kind != Some(Kind::Elsewhere));
+            is_chosen && kind != Some(Kind::Down) && !paths.contains(&name)
+        };
         let is_misnamed = |path: &&String| {
-            self.file(path).is_none() && intended_name(path).is_some_and(|it| !paths.contains(&it))
+            self.file(path).is_none() && intended_name(path).is_some_and(would_run)
         };
         Ok(paths.iter().filter(is_misnamed).cloned().collect())
     }
@@ -96,15 +97,7 @@ impl Folder {
         while let Some(folder) = folders.pop() {
             let path = self.path.join(&folder);
             let context = || format!("read the folder '{}'", path.display());
-            let entries = fs::read_dir(&path);
-            // Skip an unreadable subfolder unless its name starts with a digit, which suggests that it holds a migration.
-            if let Err(error) = &entries
-                && folder.starts_with(|it: char| !it.is_ascii_digit())
-            {
-                (self.note)(format_args!("left out ({error}): {folder}"));
-                continue;
-            }
-            for entry in entries.with_context(context)? {
+            for entry in fs::read_dir(&path).with_context(context)? {
                 let entry = entry.with_context(context)?;
                 let own = entry.file_name().to_string_lossy().into_owned();
                 let name = format!("{folder}{own}");

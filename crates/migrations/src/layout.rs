@@ -160,7 +160,6 @@ impl<'a> FolderScan<'a> {
         let is_replaced = baseline.is_some_and(|it| file.version <= it.version);
         match file.kind {
             _ if file.path.split('/').any(|part| part.starts_with('.')) => Some("it is hidden"),
-            Kind::Program if !self.is_of_other_tool => Some("it is not SQL"),
             Kind::Elsewhere => Some("it is in a subfolder"),
             Kind::Flyway(_) if !file.is_at_top() && !self.is_of_other_tool => {
                 Some("it is in a subfolder")

@@ -66,8 +66,7 @@ pub fn find_shared_names(own: &Folder, recorded: &[&str]) -> anyhow::Result<Shar
     for path in candidates {
         let (are_seeds, are_others_seeds) =
             (has_seeds(&own_path, &path), has_seeds(&path, &own_path));
-        let mut other = Folder::new(path, None)?;
-        other.note = own.note;
+        let other = Folder::new(path, None)?;
         let is_beside = other.path.parent() == own_path.parent();
         let has_usual_name = [&own_path, &other.path]
             .iter()

@@ -77,7 +77,7 @@ pub(super) async fn run(
     let mut out = terminal::stdout();
     let (mut applied, mut previous, mut newest) = (Vec::new(), None, None);
     let outcome = async {
-        changed_files::check(plan, checks, !migrations.is_empty())?;
+        changed_files::check(plan, checks)?;
         changed_files::accept(plan, checks, ledger).await?;
         let mut recorded = plan.recorded();
         for _ in 0..PLAN_ATTEMPTS_MAX {
@@ -113,7 +113,7 @@ pub(super) async fn run(
             );
             let plan = Plan::read(plan.folder.clone(), ledger).await?;
             (migrations, recorded) = (pending(&plan, ledger, checks).await?, plan.recorded());
-            changed_files::check(&plan, checks, !migrations.is_empty())?;
+            changed_files::check(&plan, checks)?;
         }
         Err(contention_error(&ledger.table))
     };
@@ -148,6 +148,13 @@ pub(super) async fn pending(
     ledger: &Ledger,
     checks: &Checks,
 ) -> anyhow::Result<Vec<Migration>> {
+    let misnamed = plan.folder.misnamed()?;
+    ensure!(
+        misnamed.is_empty(),
+        "nothing was applied, because these files look like migrations, but their names do not end in .sql: '{}'. Rename them, \
+         or move them out of the folder",
+        misnamed.join("', '")
+    );
     plan.refuse_applied_by_others(ledger, checks.run_doubtful)?;
     if !checks.ignore_missing {
         plan.refuse_renamed(&ledger.table, |file| ledger.baseline_command(file))?;
@@ -251,7 +258,7 @@ pub(super) async fn pending(
         note!("warning: {warning}");
     }
     if !migrations.is_empty() {
-        warn_of_earlier_guards(plan);
+        check_earlier_guards(plan, checks)?;
     }
     if has_checks && ledger.cannot_check_drops().await {
         note!(
@@ -261,32 +268,37 @@ pub(super) async fn pending(
     Ok(migrations)
 }
 
-/// Warns if a migration defines a named statement whose `require` (its access check) admits every user, even though a pending
-/// migration replaces it. The faulty check would remain in force if `apply` stopped between the two.
-fn warn_of_earlier_guards(plan: &Plan) {
+/// Fails if a pending migration has a `require` that admits everybody, although a later one replaces it: `apply` may stop between
+/// the two. A new database has no users yet, and must be able to run the whole folder.
+fn check_earlier_guards(plan: &Plan, checks: &Checks) -> anyhow::Result<()> {
+    let (is_new, mut installed) = (plan.recorded().is_empty(), Vec::new());
     let all = plan.layout.migrations.iter();
     let releases = Vec::from_iter(
         all.filter_map(|it| Some((it, local::statements_in(&plan.folder, &it.file.path)?))),
     );
     for ((migration, sql), (next, _)) in releases.iter().zip(releases.iter().skip(1)) {
-        if !plan.is_pending(next) {
-            continue;
+        let guards = FlawedGuard::in_migration(sql).into_iter();
+        let open = Vec::from_iter(
+            guards
+                .filter(FlawedGuard::is_error)
+                .map(|it| it.to_string()),
+        );
+        if !plan.is_pending(migration) {
+            installed.clone_from(&open);
         }
-        let (path, next) = (&migration.file.path, &next.file.path);
-        let advice = match plan.is_pending(migration) {
-            true => format!("If no database has applied {path} yet, replace that file"),
-            false => "It is installed now".to_owned(),
-        };
-        for guard in FlawedGuard::in_migration(sql)
-            .iter()
-            .filter(|it| it.is_error())
-        {
-            note!(
-                "warning: {path} has a guard that admits everybody. It stays installed if the migrations stop before {next} is \
-                 applied. {advice}. {guard}"
+        let (path, mending) = (&migration.file.path, &next.file.path);
+        for guard in open.iter().filter(|_| plan.is_pending(next)) {
+            let text = format!(
+                "{path} has a guard that admits everybody until {mending} is applied. {guard}"
             );
+            ensure!(
+                is_new || installed.contains(guard) || checks.skip_statements_check,
+                "nothing was applied, because {text}. Replace that file if no database has applied it, or give --skip-statements-check"
+            );
+            note!("warning: {text}");
         }
     }
+    Ok(())
 }
 
 impl Migration {
@@ -356,12 +368,7 @@ impl Migration {
                 }
                 Err(error) => error,
             };
-            if error.is::<StaleSearch>() {
-                bail!(
-                    "{name} was rolled back: {error}. To apply it as it is, give --skip-row-check {name}"
-                );
-            }
-            if !error.is::<Refused>() {
+            if !error.is::<Refused>() && !error.is::<StaleSearch>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
             // The token lacks permission to create the checksum table. Retry without storing the checksum.
@@ -374,6 +381,10 @@ impl Migration {
             let now = ledger.names().await;
             let now = now.with_context(|| format!("{name} did not run ({error})"))?;
             if now == *recorded {
+                ensure!(
+                    !error.is::<StaleSearch>(),
+                    "{name} was not applied: {error}. To apply it as it is, give --skip-row-check {name}"
+                );
                 return Err(self.error_with_location(&script(""), &error.to_string()));
             }
             let ours = || std::iter::once(self).chain(later);

@@ -97,11 +97,11 @@ pub(super) fn split<'p>(
         .partition(|it| named.contains(&&it.recorded_as)))
 }
 
-/// Fails if a file has changed, unless `--accept-changed` names it or nothing is pending.
-pub(super) fn check(plan: &Plan, checks: &Checks, is_behind: bool) -> anyhow::Result<()> {
+/// Fails if a file has changed, unless `--accept-changed` names it.
+pub(super) fn check(plan: &Plan, checks: &Checks) -> anyhow::Result<()> {
     let (_, others) = split(plan, checks)?;
     let paths = Vec::from_iter(others.iter().map(|it| &*it.path));
-    ensure!(paths.is_empty() || !is_behind, refusal(&paths));
+    ensure!(paths.is_empty(), refusal(&paths));
     Ok(())
 }
 

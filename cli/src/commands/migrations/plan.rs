@@ -60,7 +60,7 @@ impl Plan {
         plan.changed
             .retain(|it| !plan.shared.clashes.contains_key(&it.recorded_as));
         for ChangedFile { path, .. } in &plan.changed {
-            note!("warning: {path} has changed since it was applied, and does not run again");
+            note!("{path} has changed since it was applied");
         }
         for (name, other) in plan.shared.clashes.iter().chain(&plan.shared.namesakes) {
             note!(
@@ -76,11 +76,6 @@ impl Plan {
         }
         for (reason, files) in &plan.layout.left_out {
             note!("left out ({reason}): {}", files.join(", "));
-        }
-        for name in plan.folder.misnamed()? {
-            note!(
-                "warning: '{name}' is left out, because its name does not end in .sql: rename it if it is a migration"
-            );
         }
         for name in plan.missing() {
             match plan.shared.in_doubt.get(name) {

@@ -9,36 +9,51 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 use tidemark_client::Client;
-use tidemark_protocol::{dump::quoted, failure_texts, sql::statements};
+use tidemark_protocol::{
+    dump::quoted,
+    failure_texts,
+    sql::{statements, tokens},
+};
 
 use self::rehearsal::{Effects, rehearse, removal};
 use super::ledger::fail_if;
 use super::local::{read_schema, without_rows};
 
+/// drizzle-kit and Prisma write these comments into their rebuilds.
+const GENERATORS_MARKS: [&str; 2] = ["--> statement-breakpoint", "-- RedefineTables"];
+
 /// The check of one migration, for any number of databases.
 pub(crate) struct RebuildCheck {
     /// The statements that shape the schema, or `None` if none of them drops or renames a table.
     changes: Option<String>,
-    allows_stale_search: bool,
+    is_generated: bool,
+    allows_harm: bool,
     /// The effects on each schema that was met so far.
     known: Mutex<HashMap<String, Effects>>,
 }
 
-/// The migration was rolled back because of this index. The second field has the migration's warnings.
+/// Why a migration was refused. Nothing of it was committed.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the search index {0} would no longer match its content. Keep the rowids and the indexed columns, or end the migration with \
-     `INSERT INTO {0} ({0}) VALUES ('rebuild');` If its content table is renamed or dropped, drop the index too{1}"
-)]
-pub(crate) struct StaleSearch(String, String);
+pub(crate) enum StaleSearch {
+    #[error("{0}. If a trigger or a unique index is meant to go, drop it before its table: `{1}`")]
+    Loss(String, String),
+    #[error(
+        "the search index {0} would no longer match its content. Keep the rowids and the indexed columns, or end the migration with \
+         `INSERT INTO {0} ({0}) VALUES ('rebuild');` If its content table is renamed or dropped, drop the index too"
+    )]
+    Search(String),
+    #[error("it may lose triggers or indexes, which could not be checked: {0}")]
+    Unchecked(String),
+}
 
 impl RebuildCheck {
-    pub(crate) fn new(sql: &str, allows_stale_search: bool) -> Self {
+    pub(crate) fn new(sql: &str, allows_harm: bool) -> Self {
         let mut removals = statements(sql).filter_map(removal);
         let moves_table = removals.any(|(kind, ..)| kind == "table");
         Self {
             changes: moves_table.then(|| without_rows(sql)),
-            allows_stale_search,
+            is_generated: GENERATORS_MARKS.iter().any(|it| sql.contains(it)),
+            allows_harm,
             known: Mutex::default(),
         }
     }
@@ -53,7 +68,21 @@ impl RebuildCheck {
         send: impl Fn(String) -> F,
     ) -> anyhow::Result<(T, Vec<String>)> {
         let mut effects = self.foresee(client, uuid).await?;
-        effects.searches.retain(|_| !self.allows_stale_search);
+        if self.allows_harm {
+            effects.searches.clear();
+        } else if !effects.missing_drops.is_empty() {
+            return Err(StaleSearch::Loss(
+                effects.warnings.join(". Also, "),
+                effects.missing_drops,
+            )
+            .into());
+        } else if let Some(failure) = effects.failure {
+            // Run it without a commit. If the migration is at fault, the node names the line.
+            let check = format!("SELECT /* search check 0 */ {};", fail_if("1"));
+            let error = send(script(&check)).await.err();
+            let own = error.filter(|it| !has_failed(0, it));
+            return Err(own.unwrap_or_else(|| StaleSearch::Unchecked(failure).into()));
+        }
         // The loop ends, because each further round checks one index less.
         loop {
             let searches = effects.searches.iter().enumerate();
@@ -68,8 +97,7 @@ impl RebuildCheck {
                 Err(error) if has_failed(0, &error) => continue,
                 probed => probed?,
             };
-            let losses = effects.warnings.iter().map(|it| format!(". Also, {it}"));
-            return Err(StaleSearch(quoted(&index), losses.collect()).into());
+            return Err(StaleSearch::Search(quoted(&index)).into());
         }
     }
 
@@ -81,12 +109,21 @@ impl RebuildCheck {
         if let Some(known) = self.known.lock().get(&schema) {
             return Ok(known.clone());
         }
-        let key = schema.clone();
-        let rehearsed = tokio::task::spawn_blocking(move || rehearse(schema, &changes)).await?;
-        // If the migration is at fault, the node reports that with its line.
+        let (key, is_generated) = (schema.clone(), self.is_generated);
+        let has_stake = |sql: &str| {
+            let kind = |it: &str| {
+                tokens(it)
+                    .nth(1)
+                    .is_some_and(|it| it.is_any(&["TRIGGER", "UNIQUE", "VIRTUAL"]))
+            };
+            statements(sql).any(kind)
+        };
+        let has_stake = has_stake(&schema) || has_stake(&changes);
+        let rehearsed =
+            tokio::task::spawn_blocking(move || rehearse(schema, &changes, is_generated)).await?;
         let effects = rehearsed.unwrap_or_else(|error| Effects {
-            warnings: vec![format!("triggers and indexes were not checked: {error:#}")],
-            searches: Vec::new(),
+            failure: has_stake.then(|| format!("{error:#}")),
+            ..Effects::default()
         });
         self.known.lock().insert(key, effects.clone());
         Ok(effects)

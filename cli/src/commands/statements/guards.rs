@@ -18,6 +18,8 @@ pub(crate) struct FlawedGuard {
     pub(super) source: String,
     pub(super) line: usize,
     word: String,
+    /// Whether a `let` or the result takes the columns of the guard's SELECT.
+    has_used_columns: bool,
     flaw: Flaw,
 }
 
@@ -50,6 +52,8 @@ impl FlawedGuard {
                 Some(Self {
                     flaw,
                     word,
+                    has_used_columns: step.keeps > 0
+                        || std::ptr::eq(step, definition.result_step()),
                     line: step.line,
                     name: definition.name.clone(),
                     source: definition.source.clone(),
@@ -74,7 +78,8 @@ impl FlawedGuard {
         matches!(
             self.flaw,
             Flaw::Form(GuardFlaw::AlwaysReturnsRow) | Flaw::MisspeltColumn(_)
-        )
+        ) || (matches!(self.flaw, Flaw::Form(GuardFlaw::SelectsCondition))
+            && !self.has_used_columns)
     }
 
     /// Whether the guard has its flaw with these views too. Each has a name and its SQL.
@@ -83,7 +88,7 @@ impl FlawedGuard {
         let mut steps = definitions.iter().flat_map(|it| &it.steps);
         let is_open = |step: &Step| match &self.flaw {
             Flaw::MisspeltColumn(column) => uses_as_column(&step.sql, column, views),
-            Flaw::Form(_) => matches!(step.guard_flaw(views), Some(GuardFlaw::AlwaysReturnsRow)),
+            Flaw::Form(flaw) => step.guard_flaw(views) == Some(*flaw),
         };
         steps.any(|step| step.require.as_ref() == Some(&self.word) && is_open(step))
     }

@@ -46,7 +46,7 @@ fn check(files: &str, wanted: &str) {
 fn versions_are_compared_as_numbers() {
     check(
         "seed.sql 10_c.SQL 9_b.sql 9_a.sql ._9_a.sql 12.md 13_data.ts meta/20.sql",
-        "9_a.sql 9_b.sql 10_c.SQL seed.sql",
+        "9_a.sql 9_b.sql 10_c.SQL 13_data.ts seed.sql",
     );
     check("step10.sql step9.sql", "step9.sql step10.sql");
     check(

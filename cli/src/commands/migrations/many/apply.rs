@@ -87,7 +87,7 @@ impl BulkMigrator<'_> {
                 planned,
                 ..
             } = self.inspect(database, false).await?;
-            changed_files::check(&planned.plan, checks, !planned.migrations.is_empty())?;
+            changed_files::check(&planned.plan, checks)?;
             changed_files::accept(&planned.plan, checks, &ledger).await?;
             ledger.sends_scripts &= !was_tried;
             let (mut recorded, mut rest) = (planned.plan.recorded(), &planned.migrations[..]);

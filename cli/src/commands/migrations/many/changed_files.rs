@@ -18,7 +18,7 @@ use crate::output::{counted, first_few};
 use crate::terminal::note;
 
 impl BulkMigrator<'_> {
-    /// Fails if an applied file was edited and any database has pending migrations. Returns the up-to-date databases.
+    /// Fails if an applied file was edited. Returns the up-to-date databases.
     pub(super) async fn refuse_changed_files(
         &self,
         checks: &Checks,
@@ -60,7 +60,7 @@ impl BulkMigrator<'_> {
         }
         let is_any_behind = outcomes.done().any(|(_, it)| !it.migrations.is_empty());
         ensure!(
-            changed.is_empty() || (!is_any_behind && outcomes.count_left() == 0),
+            changed.is_empty(),
             changed_files::refusal(&Vec::from_iter(changed.into_keys()))
         );
         if is_any_behind && unread > 0 {

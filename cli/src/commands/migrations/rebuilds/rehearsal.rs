@@ -7,11 +7,12 @@ use tidemark_protocol::sql::{
 use crate::commands::migrations::{LocalSchema, ledger::sql_literal};
 
 /// Lists each trigger and index of a table or view that was dropped or renamed, under every name that this owner has had.
-const CREATE: &str = "CREATE TABLE tidemark_at_risk (type, name, owner);";
+const CREATE: &str = "CREATE TABLE tidemark_at_risk (type, name, owner, affects_rows);";
 /// Finds those whose owner still exists, but no longer has them. The owner is the first of its names that exists.
 const LOSSES: &str = "SELECT format('the rebuild of %s loses %s: create again what is still needed', owner, \
-        group_concat(type || ' ' || name, ', ' ORDER BY type, name)) \
-    FROM (SELECT type, name, owner, min(rowid) FROM tidemark_at_risk \
+        group_concat(type || ' ' || name, ', ' ORDER BY type, name)), \
+        group_concat(format('DROP %s \"%w\";', upper(type), name), ' ' ORDER BY type, name) FILTER (WHERE affects_rows) \
+    FROM (SELECT type, name, owner, affects_rows, min(rowid) FROM tidemark_at_risk \
         WHERE owner IN (SELECT lower(tbl_name) FROM sqlite_schema) GROUP BY type, name) \
     WHERE (type, lower(name), owner) NOT IN (SELECT type, lower(name), lower(tbl_name) FROM sqlite_schema) GROUP BY owner";
 
@@ -19,6 +20,10 @@ const LOSSES: &str = "SELECT format('the rebuild of %s loses %s: create again wh
 #[derive(Clone, Default)]
 pub(super) struct Effects {
     pub(super) warnings: Vec<String>,
+    /// The statements that would remove the lost triggers and unique indexes on purpose.
+    pub(super) missing_drops: String,
+    /// Why the rehearsal has failed, if the schema has something to lose.
+    pub(super) failure: Option<String>,
     /// The FTS5 tables whose external content may have been replaced, each with its name after and before the migration.
     pub(super) searches: Vec<(String, String)>,
 }
@@ -36,7 +41,13 @@ pub(super) fn removal(statement: &str) -> Option<(String, String, Option<String>
     }
 }
 
-pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects> {
+/// `is_generated` says that drizzle-kit or Prisma wrote the file. They know the unique indexes that
+/// they have named, and give one up by leaving it out of a rebuild.
+pub(super) fn rehearse(
+    schema: String,
+    changes: &str,
+    is_generated: bool,
+) -> anyhow::Result<Effects> {
     let (mut script, mut moves) = (CREATE.to_owned(), Vec::new());
     for statement in statements(changes) {
         if let Some((kind, name, new)) = removal(statement) {
@@ -44,10 +55,13 @@ pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects>
             let heir = sql_literal(new.as_ref().unwrap_or(&name));
             script += &format!(
                 "DELETE FROM tidemark_at_risk WHERE type = {} AND lower(name) = {old}; \
-                 INSERT INTO tidemark_at_risk SELECT type, name, {old} FROM sqlite_schema \
+                 INSERT INTO tidemark_at_risk SELECT type, name, {old}, type = 'trigger' OR name IN ( \
+                         SELECT name FROM pragma_index_list({old}) WHERE \"unique\" \
+                         AND (partial OR NOT ({} AND (name GLOB '*_key' OR name GLOB '*_unique')))) FROM sqlite_schema \
                      WHERE type IN ('index', 'trigger') AND sql NOTNULL AND lower(tbl_name) = {old}; \
-                 INSERT INTO tidemark_at_risk SELECT DISTINCT type, name, {heir} FROM tidemark_at_risk WHERE owner = {old};",
-                sql_literal(&kind)
+                 INSERT INTO tidemark_at_risk SELECT DISTINCT type, name, {heir}, affects_rows FROM tidemark_at_risk WHERE owner = {old};",
+                sql_literal(&kind),
+                u8::from(is_generated)
             );
             moves.push((name, new));
         }
@@ -55,7 +69,7 @@ pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects>
     }
     let both = vec![("the present schema", Ok(schema)), ("the SQL", Ok(script))];
     let mut copy = LocalSchema::of_migrations(both)?;
-    let warnings = copy.query_strings(LOSSES).map_err(anyhow::Error::msg)?;
+    let losses = copy.query_strings(LOSSES).map_err(anyhow::Error::msg)?;
 
     let is_view = |name: &str| copy.views.iter().any(|it| it.0.eq_ignore_ascii_case(name));
     let has_moved = |name: &str| moves.iter().any(|(old, _)| old == name);
@@ -67,6 +81,10 @@ pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects>
         let renamed = renamed.filter(|_| !has_moved(&name));
         Some((table.name.clone(), renamed.map_or(name, |it| it.0.clone())))
     });
-    let (warnings, searches) = (warnings.concat(), searches.collect());
-    Ok(Effects { warnings, searches })
+    Ok(Effects {
+        warnings: losses.iter().map(|it| it[0].clone()).collect(),
+        missing_drops: losses.iter().map(|it| &*it[1]).collect(),
+        failure: None,
+        searches: searches.collect(),
+    })
 }

@@ -32,7 +32,9 @@ async fn changed_file_stops_later_ones_until_it_is_accepted() {
         &project.ok("migrations list --json").await,
         r#""has_changed":true"#,
     );
-    assert_says(&project.ok("migrations apply").await, "1_a.sql has changed");
+    for line in ["migrations apply", "migrations apply s*"] {
+        assert_says(&project.fails(line).await, "--accept-changed 1_a.sql");
+    }
     project.write_logging("migrations", "2_b");
     assert_says(
         &project.fails("migrations apply --try").await,
@@ -75,13 +77,28 @@ async fn changed_file_stops_later_ones_until_it_is_accepted() {
         "4_notes.md",
         "meta/0001_snapshot.json",
         "atlas.sum",
+        "0_README.txt",
+        "archive/0_old.sql.bak",
+        "4_d.down.sql.txt",
     ];
     for name in misnamed.iter().chain(&ordinary) {
         project.write(&format!("migrations/{name}"), "DROP TABLE ran;");
     }
-    let text = project.ok("migrations apply").await;
+    project.write("migrations/12_drop.sql", "DROP TABLE ran;");
+    let text = project.fails("migrations apply").await;
     assert!(misnamed.iter().all(|it| text.contains(it)), "{text}");
     assert!(!ordinary.iter().any(|it| text.contains(it)), "{text}");
+    for name in misnamed {
+        std::fs::remove_file(folder.path().join("migrations").join(name)).expect("remove");
+    }
+    project.write("migrations/11_copy.py", "");
+    assert_says(
+        &project.fails("migrations apply").await,
+        "11_copy.py is a program",
+    );
+    assert_eq!(project.count("ran").await, 2);
+    project.ok("migrations baseline --to 11_copy.py").await;
+    assert_says(&project.ok("migrations apply").await, "applied 12_drop.sql");
 }
 
 #[tokio::test(flavor = "multi_thread")]

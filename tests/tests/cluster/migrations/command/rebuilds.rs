@@ -22,8 +22,10 @@ const REBUILD: &str = "PRAGMA foreign_keys=OFF;--> statement-breakpoint
     DROP TABLE `note`;--> statement-breakpoint
     ALTER TABLE `__new_note` RENAME TO `note`;--> statement-breakpoint
     PRAGMA foreign_keys=ON;";
+const UNTRIGGER: &str = "DROP TRIGGER came; DROP TRIGGER went;";
 const REINDEX: &str = "INSERT INTO words (words) VALUES ('rebuild');";
 const ALL_LOST: &str = "the rebuild of note loses index by_body, trigger came, trigger went:";
+const INDEX_LOST: &str = "the rebuild of note loses index by_body:";
 const STALE: &str = "would no longer match its content";
 
 impl Project<'_> {
@@ -69,26 +71,35 @@ async fn a_rebuild_names_what_it_loses_and_keeps_the_search_right() {
         node: &cluster.primary,
         folder: folder.path(),
     };
-    every_entrance_refuses_shifted_rowids(&project).await;
+    every_entrance_refuses_lost_triggers_and_shifted_rowids(&project).await;
+    a_unique_index_goes_only_on_purpose(&project).await;
+    what_cannot_be_rehearsed_is_refused(&project).await;
     a_stale_search_is_refused_in_any_form(&project).await;
     a_search_that_is_not_harmed_is_no_obstacle(&project).await;
     only_what_is_lost_by_accident_is_named(&project).await;
 }
 
-async fn every_entrance_refuses_shifted_rowids(project: &Project<'_>) {
-    let apply = project.prepare("shop", "", REBUILD).await;
+async fn every_entrance_refuses_lost_triggers_and_shifted_rowids(project: &Project<'_>) {
+    let apply = project.prepare("shop", "", "").await;
     let pattern = "migrations apply sho* --dir shop";
-    for line in [&apply, pattern] {
-        for flag in ["", " --try"] {
-            let text = project.fails(&format!("{line}{flag}")).await;
-            for part in [STALE, ALL_LOST, "--skip-row-check 1_change.sql"] {
-                assert!(text.contains(part), "{line}{flag}: {text}");
+    let untriggered = format!("{UNTRIGGER}{REBUILD}");
+    for (sql, said) in [(&*untriggered, STALE), (REBUILD, ALL_LOST)] {
+        project.write("shop/1_change.sql", sql);
+        for line in [&apply, pattern] {
+            for flag in ["", " --try"] {
+                let text = project.fails(&format!("{line}{flag}")).await;
+                for part in [said, "--skip-row-check 1_change.sql"] {
+                    assert!(text.contains(part), "{line}{flag}: {text}");
+                }
             }
         }
+        let text = project.migrate_as_agent("shop", sql).await;
+        assert!(
+            text.contains(said) && text.contains("nothing was changed"),
+            "{text}"
+        );
+        project.assert_unchanged("shop").await;
     }
-    let text = project.migrate_as_agent("shop", REBUILD).await;
-    assert!(text.contains(STALE) && text.contains(ALL_LOST), "{text}");
-    project.assert_unchanged("shop").await;
 
     let text = project
         .ok(&format!("{apply} --skip-row-check 1_change.sql"))
@@ -96,12 +107,55 @@ async fn every_entrance_refuses_shifted_rowids(project: &Project<'_>) {
     assert!(text.contains(ALL_LOST), "{text}");
     project.prepare("agent", "", "").await;
     let text = project
-        .migrate_as_agent("agent", &format!("{REBUILD}{REINDEX}"))
+        .migrate_as_agent("agent", &format!("{untriggered}{REINDEX}"))
         .await;
     assert!(
-        text.contains("was committed") && text.contains(ALL_LOST),
+        text.contains("was committed") && text.contains(INDEX_LOST),
         "{text}"
     );
+}
+
+async fn a_unique_index_goes_only_on_purpose(project: &Project<'_>) {
+    let by_hand = REBUILD.replace("--> statement-breakpoint", "");
+    let (prisma, dropped) = (
+        format!("-- RedefineTables\n{by_hand}"),
+        format!("DROP INDEX once; {by_hand}"),
+    );
+    let cases = [
+        ("once", "", &*by_hand, false),
+        ("once", "", REBUILD, false),
+        ("once", "", &dropped, true),
+        ("note_body_unique", "", &by_hand, false),
+        ("note_body_unique", "", REBUILD, true),
+        ("note_body_key", "", &prisma, true),
+        ("note_body_key", "WHERE id > 'a'", &prisma, false),
+    ];
+    for (at, (index, rows, sql, is_applied)) in cases.into_iter().enumerate() {
+        let more = format!(
+            "{UNTRIGGER} DROP TABLE words; CREATE UNIQUE INDEX {index} ON note (body) {rows};"
+        );
+        let apply = project.prepare(&format!("unique-{at}"), &more, sql).await;
+        let (has_succeeded, text) = project.run(&apply).await;
+        assert_eq!(has_succeeded, is_applied, "{at}: {text}");
+        assert_eq!(
+            text.contains(&format!("`DROP INDEX \"{index}\";`")),
+            !is_applied,
+            "{at}: {text}"
+        );
+    }
+}
+
+async fn what_cannot_be_rehearsed_is_refused(project: &Project<'_>) {
+    // The rehearsal needs this name for itself.
+    let apply = project
+        .prepare("odd", "CREATE TABLE tidemark_at_risk (a);", REBUILD)
+        .await;
+    let text = project.fails(&apply).await;
+    assert!(text.contains("could not be checked"), "{text}");
+    project.assert_unchanged("odd").await;
+    project.write("odd/1_change.sql", "SELECT 1;\nDROP TABLE nope;");
+    let text = project.fails(&apply).await;
+    assert!(text.contains("line 2: no such table: nope"), "{text}");
 }
 
 async fn a_stale_search_is_refused_in_any_form(project: &Project<'_>) {
@@ -137,7 +191,11 @@ async fn a_stale_search_is_refused_in_any_form(project: &Project<'_>) {
     for (at, (more, sql, index)) in cases.iter().enumerate() {
         let name = format!("stale-{at}");
         let text = project
-            .fails(&project.prepare(&name, more, sql).await)
+            .fails(
+                &project
+                    .prepare(&name, more, &format!("{UNTRIGGER}{sql}"))
+                    .await,
+            )
             .await;
         assert!(
             text.contains(&format!("\"{index}\" {STALE}")),
@@ -166,19 +224,25 @@ async fn a_search_that_is_not_harmed_is_no_obstacle(project: &Project<'_>) {
     ];
     for (at, (more, sql)) in cases.iter().enumerate() {
         let text = project
-            .ok(&project.prepare(&format!("fine-{at}"), more, sql).await)
+            .ok(&project
+                .prepare(&format!("fine-{at}"), more, &format!("{UNTRIGGER}{sql}"))
+                .await)
             .await;
-        assert!(text.contains(ALL_LOST), "{sql}: {text}");
+        assert!(text.contains(INDEX_LOST), "{sql}: {text}");
     }
     let apply = project
-        .prepare("wrong", "", &format!("{REBUILD}\nDELETE FROM nope;"))
+        .prepare(
+            "wrong",
+            "",
+            &format!("{UNTRIGGER}{REBUILD}\nDELETE FROM nope;"),
+        )
         .await;
     let text = project.fails(&apply).await;
     assert!(text.contains("line 7: no such table: nope"), "{text}");
 }
 
 async fn only_what_is_lost_by_accident_is_named(project: &Project<'_>) {
-    let unsearched = "DROP TRIGGER came; DROP TRIGGER went; DROP TABLE words;";
+    let unsearched = format!("{UNTRIGGER} DROP TABLE words;");
     let index = "CREATE INDEX IF NOT EXISTS by_body ON note (body);";
     let view = "CREATE VIEW v AS SELECT 1;";
     let with_view =
@@ -217,9 +281,10 @@ async fn only_what_is_lost_by_accident_is_named(project: &Project<'_>) {
         let apply = project
             .prepare(&format!("named-{at}"), &format!("{unsearched}{more}"), sql)
             .await;
-        let text = project.ok(&apply).await;
+        let (has_succeeded, text) = project.run(&apply).await;
+        assert_eq!(has_succeeded, more.is_empty(), "{sql}: {text}");
         assert_eq!(
-            text.matches("warning").count(),
+            text.matches(" loses ").count(),
             lost.iter().count(),
             "{sql}: {text}"
         );

@@ -226,6 +226,48 @@ async fn require_with_a_misspelt_column_is_refused_unless_it_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn require_that_only_selects_its_condition_is_not_released_even_for_a_moment() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let project = Project {
+        node: &cluster.primary,
+        folder: folder.path(),
+    };
+    project.ok("db create shop").await;
+    project.add("CREATE TABLE m (user, role)").await;
+    let guard = "SELECT user, role = 'admin' FROM m WHERE user = $sub;";
+    let release = async |sql: &str| {
+        project.write(
+            "statements.sql",
+            &format!("-- name: a\n-- require: no\n{sql}"),
+        );
+        project
+            .ok("migrations new guard --statements statements.sql")
+            .await;
+    };
+    // The result or a `let` uses the columns.
+    for sql in [
+        guard,
+        &format!("-- let: me, admin\n{guard}\nDELETE FROM m WHERE user = :me OR :admin;"),
+    ] {
+        release(sql).await;
+        project.ok("migrations apply").await;
+    }
+    release(&format!("{guard}\nDELETE FROM m;")).await;
+    for line in ["statements check", "migrations apply"] {
+        let printed = project.fails(line).await;
+        assert!(printed.contains("passes even if"), "{printed}");
+    }
+    release("SELECT 1 FROM m WHERE user = $sub AND role = 'admin';\nDELETE FROM m;").await;
+    let printed = project.fails("migrations apply").await;
+    assert!(printed.contains("admits everybody until"), "{printed}");
+    assert_eq!(project.count("d1_migrations").await, 3);
+    project.ok("migrations apply --skip-statements-check").await;
+    project.ok("db create fresh").await;
+    project.ok("migrations apply fresh").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn guard_that_a_failed_migration_leaves_installed_is_named() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(node_program(), &[]).await;
@@ -246,9 +288,11 @@ async fn guard_that_a_failed_migration_leaves_installed_is_named() {
             .await;
         project.add("INSERT INTO admins VALUES (NULL)").await;
     }
-    for expected in ["replace that file", "It is installed now"] {
+    for _ in ["pending", "installed"] {
         let printed = project.fails("migrations apply").await;
-        assert!(printed.contains(expected), "{printed}");
+        for said in ["admits everybody until", "NOT NULL constraint"] {
+            assert!(printed.contains(said), "{printed}");
+        }
     }
     project.add("DELETE FROM older").await;
     let printed = project.fails("statements check").await;
