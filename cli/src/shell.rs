@@ -26,13 +26,11 @@ mod statement_kind;
 mod statement_queue;
 mod whole_exports;
 
-use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tidemark_convert::{convert_cr_to_lf, has_lone_cr, line_end_warning};
-use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
+use tidemark_protocol::dump::{TruncationCheck, check_comments, check_file};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -197,9 +195,8 @@ async fn run_script(interpreter: &mut Interpreter, commands: &[String]) -> anyho
         return read_pipe(interpreter, Box::new(pipe), &mut out).await;
     }
     for command in commands {
-        let command = &*convert_cr_to_lf(command);
         TruncationCheck::text(command)?;
-        line_end_warning(command).inspect(|warning| note!("{warning}"));
+        check_comments(command)?;
         if interpreter.submit(command, &mut out).await? == Flow::Quit {
             break;
         }
@@ -242,29 +239,18 @@ async fn read_pipe(
         for line in arrived[..whole].split_inclusive(|byte| *byte == b'\n') {
             let Ok(line) = str::from_utf8(line) else {
                 interpreter.run_queued(out).await?;
-                bail!("standard input is not UTF-8: .import reads other encodings");
+                bail!(
+                    "standard input is not UTF-8: name its encoding with `tidemark import --encoding`"
+                );
             };
-            let mut lines = Cow::Borrowed(line);
-            if has_lone_cr(line) {
-                // Check for a truncated export again: `ExportBuffer` saw these CR-separated lines as one.
-                TruncationCheck::text(line.trim_end())?;
-                // Include the earlier text when converting line endings, because it may have opened a string literal.
-                let all = format!("{text}{line}");
-                lines = convert_cr_to_lf(&all)[text.len()..].to_owned().into();
-                line_end_warning(&lines).inspect(|warning| note!("{warning}"));
-            }
-            for line in lines.split_inclusive('\n') {
-                if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {
-                    return interpreter.end(out).await;
-                }
+            if take_line(interpreter, &mut text, line, out).await? == Flow::Quit {
+                return interpreter.end(out).await;
             }
         }
         arrived.drain(..whole);
         if ended {
-            if let Some(warning) = cut_off_warning(&text) {
-                note!("{warning}");
-            }
-            // The last statement needs no semicolon. Comments before the end are no statement.
+            check_file(&text)?;
+            // Comments before the end are no statement.
             if !statement::skip_blank(&text).is_empty() {
                 interpreter.take(&text, out).await?;
             }
@@ -288,8 +274,14 @@ async fn take_line(
     if interpreter.input_kind() == InputKind::Line {
         flow = interpreter.submit(text, out).await?;
     } else if is_dot_command(command) {
+        check_comments(text)?;
         flow = interpreter.submit(command, out).await?;
     } else if (line.contains(';') || line.contains("*/")) && statement::is_complete(text) {
+        // An export whose lines end in CR arrives as one line, in which `ExportBuffer` sees none.
+        if line.trim_end().contains('\r') {
+            TruncationCheck::text(line.trim_end())?;
+        }
+        check_comments(text)?;
         interpreter.take(text, out).await?;
     } else {
         return Ok(flow);

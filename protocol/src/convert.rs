@@ -131,6 +131,8 @@ pub struct SourceFile {
     pub encoding: Option<String>,
     /// Whether numbers in CSV use a decimal comma, as in 1,5.
     pub decimal_comma: Option<bool>,
+    /// Whether numbers in CSV use a decimal point, also in 1.234.
+    pub decimal_point: Option<bool>,
     /// The line of CSV that has the names of the columns.
     pub header_line: Option<NonZeroU32>,
     /// Whether the CSV has no header line.
@@ -151,7 +153,7 @@ pub struct SourceFile {
     pub null: Option<String>,
     /// Whether empty cells get a column's default also where it allows NULL.
     pub use_defaults: Option<bool>,
-    /// Whether numbers may lose digits.
+    /// Whether numbers may lose digits, or zeros at their ends.
     pub round_numbers: Option<bool>,
 }
 

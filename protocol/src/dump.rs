@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use literal::{quote_text, quoted, write_value, write_value_for, write_value_in_parts};
-pub use truncation::{CutOff, TruncationCheck, cut_off_warning};
+pub use truncation::{CutOff, Incomplete, TruncationCheck, check_comments, check_file};
 
 /// The first line of every export.
 pub const FIRST_LINE: &str = "PRAGMA defer_foreign_keys=TRUE;\n";

@@ -179,28 +179,28 @@ async fn comments_in_a_pipe_may_precede_commands_and_the_end() {
 }
 
 #[tokio::test]
-async fn a_cr_ends_a_line_except_in_a_string() {
-    let sql = "-- note\rSELECT 'a\n--\rb',\r'\r';\r";
-    let sent = r#"{"sql":"-- note\nSELECT 'a\n--\rb',\n'\r';"}"#;
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, sql).unwrap();
-    let shop = database("shop");
-    for input in [sql, &format!(".read {}\r", file.path().display())] {
-        let server = MockServer::start(&[(200, &shop), (200, ONE_ROW)]).await;
-        let mut interpreter = server.interpreter(OutputStyle::Tables);
-        let pipe = io::Cursor::new(format!(".open shop\r{input}"));
-        let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
-        ended.unwrap();
-        assert_eq!(server.bodies(), ["", sent]);
-    }
-
+async fn sql_that_may_be_incomplete_does_not_run_from_a_pipe_or_a_file() {
     use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
-    let mut interpreter = MockServer::start(&[])
-        .await
-        .interpreter(OutputStyle::Tables);
-    let pipe = io::Cursor::new([FIRST_LINE, SECOND_LINE].concat().replace('\n', "\r"));
-    let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
-    assert!(ended.unwrap_err().to_string().contains("cut off"));
+
+    let export = [FIRST_LINE, SECOND_LINE].concat().replace('\n', "\r");
+    let (file, shop) = (tempfile::NamedTempFile::new().unwrap(), database("shop"));
+    for (sql, cause) in [
+        ("DELETE FROM t\n", "no semicolon"),
+        ("-- note\rSELECT 1;\r", "carriage return"),
+        ("DELETE FROM t -- note\rWHERE a\n;", "carriage return"),
+        (&export, "the export is cut off"),
+    ] {
+        std::fs::write(&file, sql).unwrap();
+        for input in [sql, &format!(".read {}", file.path().display())] {
+            let server = MockServer::start(&[(200, &shop)]).await;
+            let mut interpreter = server.interpreter(OutputStyle::Tables);
+            let pipe = io::Cursor::new(format!(".open shop\n{input}"));
+            let ended = read_pipe(&mut interpreter, Box::new(pipe), &mut Vec::new()).await;
+            let error = format!("{:#}", ended.unwrap_err());
+            assert!(error.contains(cause), "{error}");
+            assert_eq!(server.bodies(), [""]);
+        }
+    }
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@
 //! 2. [`column_stats`] infers each column's type, and [`header`] maps the header's names to table columns.
 //! 3. [`value`] converts each cell to a SQL value of its column's type.
 //!
-//! Every guess and every skipped line is reported to the user. The import fails if a row has the wrong number of cells, or text in a
-//! numeric column.
+//! Every skipped line is reported to the user. The import fails where a row or a value may mean
+//! something else than what would be stored.
 
 mod column_stats;
 mod header;
@@ -63,7 +63,11 @@ pub(super) fn write(
             .context("there is no header: the file is empty");
     };
     let sheet = Sheet::new(text, &layout, (name, known), options)?;
-    let surveys = sheet.collect_stats(script)?;
+    let mut surveys = sheet.collect_stats(known.is_none(), script)?;
+    let is_told = options.decimal_comma || options.decimal_point || sheet.is_export;
+    if !is_told && b";\t".contains(&layout.delimiter()) {
+        ColumnStats::doubt_points(&mut surveys);
+    }
     // A missing final newline suggests truncation, except in CRLF files: spreadsheets often omit it.
     if text.contains('\n') && !text.ends_with('\n') && !text.contains('\r') {
         let note =
@@ -83,23 +87,14 @@ pub(super) fn write(
         let is_new_text = known.is_none() && column.affinity == Affinity::Text;
         let remarks = match survey.explain_text_type(options).filter(|_| is_new_text) {
             Some(why) => vec![why],
-            None => survey.remarks(column, layout.delimiter(), options),
+            None => survey.remarks(column, options),
         };
         for remark in remarks {
             script.note(format!("column {} {remark}", column.name));
         }
     }
     if known.is_none() {
-        if let Some(number) = sheet
-            .names
-            .iter()
-            .find(|name| Number::parse(name).is_some())
-        {
-            script.note(format!(
-                "line {line} is taken as the header, though it has the number {} (--header-line, --no-header)",
-                excerpt(number)
-            ));
-        }
+        sheet.check_header()?;
         let columns: Vec<_> = columns.iter().flatten().cloned().collect();
         create(script, name, &columns, line)?;
     }
@@ -182,6 +177,25 @@ impl<'s> Sheet<'s> {
         })
     }
 
+    /// Fails if the header may be a row, because it has a number. A year may head other numbers.
+    fn check_header(&self) -> anyhow::Result<()> {
+        let is_year = |text: &str| matches!(text.parse(), Ok(1900..2100_u32));
+        let below = self.layout.rows().flatten().find(|row| !row.is_blank());
+        let below = below.map(|row| row.cells).unwrap_or_default();
+        for (index, name) in self.names.iter().enumerate() {
+            let is_heading = is_year(name) && !below.get(index).is_some_and(|it| is_year(&it.text));
+            if Number::parse(name).is_some() && !is_heading && self.options.header_line.is_none() {
+                bail!(
+                    "line {0} has the number {1}, so it may be a row: --header-line {0} takes it as the header, and \
+                     --no-header fills a table that exists",
+                    self.layout.first.line,
+                    excerpt(name)
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// For a file from `tidemark export`, makes untyped columns that hold only numbers import as numbers, not text.
     fn restore_numbers(&self, columns: &mut [Option<Column>]) -> anyhow::Result<()> {
         if !self.is_export || self.options.decimal_comma {
@@ -240,10 +254,10 @@ impl<'s> Sheet<'s> {
         }
     }
 
-    /// Scans all cells to infer column types, and reports rows that may not be data, such as totals.
-    fn collect_stats(&self, script: &mut Script) -> anyhow::Result<Vec<ColumnStats>> {
+    /// Scans all cells to infer column types, and fails at a row that may be no data.
+    fn collect_stats(&self, is_new: bool, script: &mut Script) -> anyhow::Result<Vec<ColumnStats>> {
         let mut surveys = vec![ColumnStats::default(); self.names.len()];
-        let (mut empty, mut repeated, mut last) = (0, None, None);
+        let (mut empty, mut last) = (0, None);
         for row in self.layout.rows() {
             let row = row?;
             empty += u64::from(self.is_empty_row(&row));
@@ -251,15 +265,19 @@ impl<'s> Sheet<'s> {
                 continue;
             };
             for (survey, cell) in surveys.iter_mut().zip(&row.cells) {
-                survey.observe(cell, row.line, self.options);
+                survey.observe(cell, row.line, is_new, self.options);
             }
-            if row
+            let texts = row
                 .cells
                 .iter()
-                .map(|cell| cell.text.trim_start_matches('\u{feff}'))
-                .eq(self.names.iter().copied())
-            {
-                repeated.get_or_insert(row.line);
+                .map(|it| it.text.trim_start_matches('\u{feff}'));
+            let may_be_header = self.names.len() > 1 && self.options.header_line.is_none();
+            if may_be_header && texts.eq(self.names.iter().copied()) {
+                bail!(
+                    "line {} repeats the names of the columns: remove it, or import it as a row with --header-line {}",
+                    row.line,
+                    self.layout.first.line
+                );
             }
             last = Some(row);
         }
@@ -270,18 +288,16 @@ impl<'s> Sheet<'s> {
                 false => format!("{rows} left out (--empty-rows keep stores NULLs)"),
             });
         }
-        if let Some(line) = repeated {
-            script.note(format!(
-                "line {line} repeats the names of the columns, and is imported as a row"
-            ));
-        }
-        let is_total =
-            |cell: &Cell<'_>| TOTALS.contains(&cell.text.to_lowercase().trim_matches([' ', ':']));
-        if let Some(Row { line, .. }) = last.filter(|row| row.cells.iter().any(is_total)) {
-            script.note(format!(
-                "line {line} looks like a total, and is imported as a row (--last-line {} leaves it out)",
+        if let Some(Row { line, cells, .. }) = last
+            && self.options.last_line.is_none()
+            && let Some(label) = cells.iter().find(|cell| !cell.is_blank())
+            && TOTALS.contains(&label.text.to_lowercase().trim_matches([' ', ':']))
+            && cells.iter().any(Cell::looks_numeric)
+        {
+            bail!(
+                "line {line} looks like a total: --last-line {} leaves it out, and --last-line {line} imports it",
                 line - 1
-            ));
+            );
         }
         Ok(surveys)
     }

@@ -38,11 +38,10 @@ pub fn from_sql(
         .for_import()
         .escape_formulas(output.escape_formulas);
     let read = file.read(&format!("SELECT * FROM {}", quoted(&table)), &mut rows);
-    let notes = rows
-        .formula_note()
-        .into_iter()
-        .chain(rows.bytes_note())
-        .chain(rows.invalid_text_note());
+    if let Some(row) = rows.invalid_text {
+        bail!("row {row} has a text that is not UTF-8, which only --format sql or sqlite can hold");
+    }
+    let notes = rows.formula_note().into_iter().chain(rows.bytes_note());
     // Report a write error first, because it is what aborted the read.
     rows.finish().context("write the rows")?;
     read?;

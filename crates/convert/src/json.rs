@@ -19,6 +19,7 @@ use super::excerpt;
 use super::number::Number;
 use super::script::{Script, text as quote};
 use super::table::{Affinity, COLUMNS_MAX, Column, Insert, Table, create};
+use super::zeros::Zeros;
 
 /// Writes the objects of `text` for a table, which is made if there is none. Returns how many there are.
 pub(super) fn write(
@@ -52,7 +53,7 @@ pub(super) fn write(
     let mut objects = Objects::new(text, !known.is_some_and(stores_answers));
     let mut insert = Insert::new(&table.name);
     let (mut names, mut columns): (Vec<String>, _) = (Vec::new(), Vec::new());
-    let mut padded = None;
+    let mut zeros = HashMap::<&str, Zeros>::new();
     while let Some(Object(pairs)) = objects.next()? {
         let line = objects.line;
         if !pairs.iter().map(|(name, _)| name).eq(&names) {
@@ -74,8 +75,13 @@ pub(super) fn write(
             }
             let is_padded = column.affinity != Affinity::Text
                 && matches!(field, Field::Number(number) if !number.fits_real() && number.is_padded_real());
-            if is_padded {
-                padded.get_or_insert_with(place);
+            if let Field::Text(text) = &field
+                && column.affinity.is_numeric()
+                && !may_round
+                && let Some(number) = Number::parse(text)
+                && let Some(loss) = zeros.entry(&column.name).or_default().loss(number)
+            {
+                bail!("{}: \"{}\" {loss}", place(), excerpt(text));
             }
             field
                 .write(
@@ -86,11 +92,6 @@ pub(super) fn write(
                 .with_context(place)?;
         }
         insert.end_row(script, line)?;
-    }
-    if let Some(place) = padded {
-        script.note(format!(
-            "{place}: digits beyond the 18th, as sqlite3 prints them, are rounded"
-        ));
     }
     if objects.has_unwrapped_d1 {
         script.note("the file is the answer to a query: its \"results\" are the rows".to_owned());

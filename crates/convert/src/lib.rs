@@ -21,16 +21,17 @@ mod sql;
 mod table;
 #[cfg(test)]
 mod tests;
+mod zeros;
 
 use std::path::Path;
 
 use clap::ValueEnum;
 
+pub use self::encoding::decode;
 pub use self::from_sql::from_sql;
 pub use self::row_writer::{RowFormat, RowWriter};
 pub use self::script::ScriptFile;
 pub use self::source::{Source, to_sql};
-pub use self::sql::{convert_cr_to_lf, has_lone_cr, line_end_warning};
 pub use self::table::Table;
 
 /// What a file holds.

@@ -76,7 +76,11 @@ impl<'t> Number<'t> {
             |text: String| Number::parse(&text).is_some_and(|back| back.digits() == digits);
         // Also accept a double printed with more digits than needed, as many programs do. 1000 digits suffice for any double.
         let decimals = digits.len().clamp(1, 1000) - 1;
-        prints(format!("{real:e}")) || !self.is_whole() && prints(format!("{real:.decimals$e}"))
+        match self.is_whole() {
+            // An integer must stay the same exactly, not only print alike.
+            true => format!("{:.0}", real.abs()) == self.whole.trim_start_matches('0'),
+            false => prints(format!("{real:e}")) || prints(format!("{real:.decimals$e}")),
+        }
     }
 
     /// Whether this is a double as sqlite3 prints it in JSON: with up to 20 digits, of which the last two may be wrong.

@@ -13,6 +13,10 @@ pub(super) struct RowOptions {
     #[arg(long, help_heading = HEADING)]
     pub(super) decimal_comma: bool,
 
+    /// Numbers are written as in 1.5, so 1.234 has no thousands
+    #[arg(long, conflicts_with = "decimal_comma", help_heading = HEADING)]
+    pub(super) decimal_point: bool,
+
     /// Line that has the names of the columns [default: the first below any title]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..), help_heading = HEADING)]
     pub(super) header_line: Option<u64>,
@@ -50,7 +54,7 @@ pub(super) struct RowOptions {
     #[arg(long, help_heading = HEADING)]
     pub(super) use_defaults: bool,
 
-    /// Round numbers of CSV or JSON that have more digits than SQLite keeps
+    /// Let numbers of CSV or JSON lose digits that SQLite does not keep, and zeros as in 007 or 1.10
     #[arg(long)]
     pub(super) round_numbers: bool,
 }

@@ -47,7 +47,8 @@ pub struct RowWriter<W> {
     /// The number of cells that a spreadsheet would run as formulas.
     formulas: u64,
     has_bytes: bool,
-    has_invalid_text: bool,
+    /// The first row with a text that is not UTF-8, counted from 1.
+    pub(super) invalid_text: Option<u64>,
     /// The values of the row that is being received as a `ResultSink`.
     values: Vec<Value>,
     failed: Option<io::Error>,
@@ -66,7 +67,7 @@ impl<W: Write> RowWriter<W> {
             is_for_import: false,
             formulas: 0,
             has_bytes: false,
-            has_invalid_text: false,
+            invalid_text: None,
             values: Vec::new(),
             failed: None,
         }
@@ -105,12 +106,6 @@ impl<W: Write> RowWriter<W> {
     pub(super) fn bytes_note(&self) -> Option<String> {
         let note = "bytes are written as hexadecimal digits, which an import reads back only into a BLOB column";
         self.has_bytes.then(|| note.to_owned())
-    }
-
-    /// Returns a note for the user if a text could not be written as it is.
-    pub(super) fn invalid_text_note(&self) -> Option<String> {
-        let note = "warning: bytes of texts that are not UTF-8 became U+FFFD; an export as SQL or SQLite keeps them";
-        self.has_invalid_text.then(|| note.to_owned())
     }
 
     /// Names the columns, before the first row.
@@ -279,8 +274,9 @@ impl<W: Write> ResultSink for RowWriter<W> {
     }
 
     fn cell(&mut self, _: usize, value: ValueRef<'_>) {
-        self.has_invalid_text |=
-            matches!(value, ValueRef::Text(text) if str::from_utf8(text).is_err());
+        if matches!(value, ValueRef::Text(text) if str::from_utf8(text).is_err()) {
+            self.invalid_text.get_or_insert(self.count + 1);
+        }
         self.values.push(value.to_owned());
     }
 

@@ -32,7 +32,7 @@ pub struct Source {
     #[arg(long, short, value_name = "NAME")]
     table: Option<String>,
 
-    /// What the text is written in, such as windows-1252 [default: UTF-8 or UTF-16 if it is that]
+    /// What the text is written in, such as windows-1252 [default: UTF-8, or what its byte-order mark says]
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
 
@@ -108,6 +108,7 @@ impl TryFrom<SourceFile> for Source {
         let rows = RowOptions {
             delimiter: delimiter.map_err(anyhow::Error::msg)?,
             decimal_comma: file.decimal_comma.unwrap_or_default(),
+            decimal_point: file.decimal_point.unwrap_or_default(),
             header_line: file.header_line.map(|line| line.get().into()),
             no_header: file.no_header.unwrap_or_default(),
             last_line: file.last_line.map(|line| line.get().into()),
@@ -121,6 +122,9 @@ impl TryFrom<SourceFile> for Source {
         };
         if rows.quotes && rows.no_quotes {
             bail!("quotes and no_quotes contradict each other: set only one");
+        }
+        if rows.decimal_comma && rows.decimal_point {
+            bail!("decimal_comma and decimal_point contradict each other: set only one");
         }
         Ok(Self {
             file: file.name.into(),
@@ -164,7 +168,7 @@ pub fn to_sql<P>(
 }
 
 fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Result<ScriptFile> {
-    let (text, encoding) = encoding::decode(bytes, args.encoding.as_deref())?;
+    let text = encoding::decode(bytes, args.encoding.as_deref())?;
     let named = args
         .format
         .or_else(|| Format::of_name(unpacked_name(&args.file)));
@@ -186,16 +190,6 @@ fn from_text(args: &Source, bytes: &[u8], known: Option<&Table>) -> anyhow::Resu
                 "line {line} has a zero byte: this is no text, or one of another encoding (--encoding)"
             );
         }
-        script.note(format!(
-            "line {line} has a zero byte, which is kept in its text"
-        ));
-    }
-    if args.encoding.is_none() && encoding == encoding_rs::WINDOWS_1252 {
-        if format == Format::Json {
-            bail!("JSON is UTF-8, which this is not: say with --encoding what it is written in");
-        }
-        let note = "the file is not UTF-8: read as windows-1252 (--encoding says otherwise)";
-        script.note(note.to_owned());
     }
     if format == Format::Sql {
         sql::write(&mut script, &text)?;

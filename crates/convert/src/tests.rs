@@ -251,29 +251,28 @@ fn lists_and_lines_of_json_are_the_same_rows() {
 #[test]
 fn text_is_read_in_what_it_was_saved_in() {
     let want = "id;Straße\n1;Zürich – „Ost“\n";
-    let utf_16 = |mark: &str, order: fn(u16) -> [u8; 2]| -> Vec<u8> {
-        format!("{mark}{want}")
+    let utf_16 = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
+        format!("\u{feff}{want}")
             .encode_utf16()
             .flat_map(order)
             .collect()
     };
-    let (windows, ..) = encoding_rs::WINDOWS_1252.encode(want);
     for bytes in [
         want.as_bytes().to_vec(),
         format!("\u{feff}{want}").into_bytes(),
-        utf_16("\u{feff}", u16::to_le_bytes),
-        utf_16("\u{feff}", u16::to_be_bytes),
-        utf_16("", u16::to_le_bytes),
-        windows.into_owned(),
+        utf_16(u16::to_le_bytes),
+        utf_16(u16::to_be_bytes),
     ] {
-        assert_eq!(encoding::decode(&bytes, None).unwrap().0, want, "{bytes:?}");
+        assert_eq!(encoding::decode(&bytes, None).unwrap(), want, "{bytes:?}");
     }
-    // One invalid byte in UTF-8 is an error, and no reason to decode the whole file as a Windows code page.
-    let damaged = [want.as_bytes(), b"\xff"].concat();
-    let error = encoding::decode(&damaged, None).unwrap_err().to_string();
-    assert!(error.starts_with("line 3 is not UTF-8"), "{error}");
-    let error = encoding::decode(b"a\n\xff", Some("utf-8"))
-        .unwrap_err()
-        .to_string();
-    assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
+    let (cyrillic, ..) = encoding_rs::WINDOWS_1251.encode("v\nПривет\n");
+    let named = encoding::decode(&cyrillic, Some("windows-1251"));
+    assert_eq!(named.unwrap(), "v\nПривет\n");
+    let damaged = ["\u{fffd}\n".as_bytes(), b"\xff"].concat();
+    for bytes in [&*cyrillic, &damaged] {
+        let error = encoding::decode(bytes, None).unwrap_err().to_string();
+        assert!(error.starts_with("line 2 is not UTF-8"), "{error}");
+        assert!(error.contains("--encoding"), "{error}");
+    }
+    harness::refuses("t.csv", "", b"v\0\n\0a\0", "--encoding");
 }

@@ -1,7 +1,7 @@
 //! Parses other tools' directives in comments, such as `-- +goose Up`, and keeps only a migration's up section.
 
 use anyhow::{bail, ensure};
-use tidemark_convert::convert_cr_to_lf;
+use tidemark_protocol::dump::check_comments;
 use tidemark_protocol::sql::{Token, TokenKind, comment_closer, first_token, is_complete, tokens};
 
 /// Words that mark a comment as the heading of a rollback section, if all its other words are in `FILLERS`.
@@ -83,8 +83,8 @@ pub struct Up {
 }
 
 pub fn up(text: &str) -> anyhow::Result<Up> {
-    let text = convert_cr_to_lf(text);
-    let pieces = split_at_comments(&text);
+    check_comments(text)?;
+    let pieces = split_at_comments(text);
     let has_marks = pieces.iter().any(Piece::is_tool_directive);
     let mut sql = String::with_capacity(text.len());
     let (mut is_up, mut has_begun, mut has_sql) = (true, false, false);
@@ -97,11 +97,6 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
         ensure!(
             !is_up || !piece.hides_sql(),
             "the comment that begins on line {line} never ends, so the SQL in it would not run: close it with `*/`"
-        );
-        ensure!(
-            !is_up || !piece.has_doubtful_line_end(),
-            "line {line} has a carriage return in a comment, so it is unclear whether the SQL after that is to run: save \
-             the file with one kind of line end"
         );
         match piece.mark {
             Some(Mark::Needs(feature)) => {
@@ -165,11 +160,8 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
 
 /// Whether a file has the marks of a tool such as goose or dbmate.
 pub(crate) fn has_directives(text: &str) -> bool {
-    let text = convert_cr_to_lf(text);
-    split_at_comments(&text)
-        .iter()
-        .any(Piece::is_tool_directive)
-        || dependencies(&text).next().is_some()
+    split_at_comments(text).iter().any(Piece::is_tool_directive)
+        || dependencies(text).next().is_some()
 }
 
 /// Returns the migrations that a file of yoyo says it depends on.
@@ -180,8 +172,7 @@ pub(crate) fn dependencies(text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether the SQL has a `${name}`, which Flyway replaces even in a string.
 pub(crate) fn has_placeholder(text: &str) -> bool {
-    let text = convert_cr_to_lf(text);
-    let mut sql = split_at_comments(&text)
+    let mut sql = split_at_comments(text)
         .into_iter()
         .filter(|piece| !piece.is_comment);
     sql.any(|piece| piece.text.contains("${"))
@@ -297,18 +288,6 @@ impl Piece<'_> {
             && comment_closer(self.text) == Some("*/")
             && self.text.lines().any(looks_like_sql)
     }
-
-    /// Whether this piece is a `--` comment in which SQL or a directive follows a CR. SQLite does not end a comment at CR.
-    fn has_doubtful_line_end(&self) -> bool {
-        let matters = |line: &str| {
-            let line = line.trim_start();
-            match line.starts_with("--") {
-                true => Mark::of(line, true).is_some(),
-                false => looks_like_sql(line),
-            }
-        };
-        self.text.starts_with("--") && self.text.split('\r').skip(1).any(matters)
-    }
 }
 
 impl Mark {
@@ -412,7 +391,7 @@ mod tests {
             ("", "-- //@UNDO"),
             ("", "---- create above / drop below ----"),
         ] {
-            for line_end in ["\n", "\r\n", "\r"] {
+            for line_end in ["\n", "\r\n"] {
                 let text =
                     format!("{up}\nA; -- It's first.\nB\n{down}\nC;").replace('\n', line_end);
                 assert_eq!(statements(&text), "A;B;", "{text:?}");
@@ -441,7 +420,6 @@ mod tests {
         for between in [
             "-- down the line we need it",
             "-- download counts",
-            "-- was\r+1",
             "-- down votes are negative",
             "-- Rollback plan: restore the backup",
             "-- Revert the prices",
@@ -509,8 +487,6 @@ mod tests {
             "-- BEGIN DOWN",
             "-- Down\n-- DROP INDEX i;",
             "-- Down\n-- DROP INDEX i;\n\n-- Remove the rows",
-            "-- old:\rDELETE FROM t;",
-            "-- note\r-- +goose Down",
             "-- Undo: by hand; it loses rows\n/* Be careful; ask first. */",
             "-- up\nC;\n-- down",
             "/* note",
@@ -521,6 +497,18 @@ mod tests {
         ] {
             let error = up(&format!("A;\n{second}\nB;")).unwrap_err();
             assert!(error.to_string().contains("line 2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_carriage_return_in_a_comment_is_refused() {
+        for text in ["A;\n-- old:\rDELETE FROM t;", "-- note\r-- +goose Down\nB;"] {
+            assert!(
+                up(text)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("carriage return")
+            );
         }
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use tidemark_engine::{SqlFile, SqlFileError};
 use tidemark_host::{Deadline, on_thread};
+use tidemark_protocol::dump::check_file;
 use tidemark_protocol::env::StoredFile;
 use tidemark_protocol::node::Answer;
-use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind, TableRights};
+use tidemark_protocol::{Call, DatabaseId, Failure, TableRights};
 
 use super::{Leader, LeaderError, Pending};
 use crate::failures::within;
@@ -43,19 +44,17 @@ impl Leader<'_> {
         Ok(pending.map(|written| written.into_answer(catalogue.bookmark_key(), handle.id())))
     }
 
-    /// Reads the whole file once, to check its encoding.
+    /// Reads the whole file, to check its encoding and that it is not cut off.
     async fn open_sql(&self, file: Arc<dyn StoredFile>) -> Result<SqlFile, Failure> {
-        let opened = on_thread(&*self.context.environment.threads, || SqlFile::open(file)).await;
-        let opened = opened.unwrap_or_else(|| {
-            let panicked = std::io::Error::other("the thread that read it panicked");
-            Err(panicked.into())
-        });
-        opened.map_err(|error| {
-            let kind = match &error {
-                SqlFileError::Encoding { .. } => FailureKind::BadRequest,
-                SqlFileError::Io(_) => FailureKind::Internal,
-            };
-            Failure::new(kind, error.to_string())
-        })
+        let open = || {
+            let file = SqlFile::open(file).map_err(|error| match error {
+                SqlFileError::Encoding { .. } => Failure::bad_request(error.to_string()),
+                SqlFileError::Io(_) => Failure::internal(error.to_string()),
+            })?;
+            check_file(file.text()).map_err(|cut| Failure::bad_request(cut.to_string()))?;
+            Ok(file)
+        };
+        let opened = on_thread(&*self.context.environment.threads, open).await;
+        opened.unwrap_or_else(|| Err(Failure::internal("the thread that read the file panicked")))
     }
 }

@@ -1,14 +1,28 @@
-//! Detects a truncated SQL file: reliably for a Tidemark export, and heuristically for other files.
+//! Refuses a file of SQL that was cut off, or may have been where that does harm.
 
-use std::io::{self, BufRead, Read as _};
+use super::{FIRST_LINE, LAST_LINE, SECOND_LINE};
+use crate::sql::{Verb, comment_closer, first_token, head, tokens};
 
-use super::{FIRST_LINE, LAST_LINE, SECOND_LINE, TRANSACTION_BEGIN};
-use crate::sql::{comment_closer, tokens};
+/// How many characters of a comment an error shows.
+const SHOWN_CHARS_MAX: usize = 40;
 
-/// Only this many bytes of each line are inspected.
-const LINE_BYTES_MAX: u64 = 256;
-/// A statement that begins with one of these words does no harm if its end is missing.
-const HARMLESS: [&str; 6] = ["SELECT", "VALUES", "EXPLAIN", "COMMIT", "END", "ROLLBACK"];
+/// Why SQL must not run.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum Incomplete {
+    #[error(transparent)]
+    Export(#[from] CutOff),
+    #[error(
+        "the last statement has no semicolon, so it may be cut off, and did not run. If it is whole, end it with one"
+    )]
+    Statement,
+    #[error("the SQL ends inside a comment, so it may be cut off. If it is whole, end it with */")]
+    Comment,
+    #[error(
+        "the comment `{0}` has a carriage return, after which SQLite would skip the SQL: save the file with LF or CRLF line ends"
+    )]
+    LineEnd(String),
+}
 
 /// An export lacks its last line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -40,26 +54,6 @@ impl TruncationCheck {
             check.line(line.as_bytes())?;
         }
         check.end()
-    }
-
-    /// Checks a whole file, in little memory.
-    pub fn file(mut file: impl BufRead) -> io::Result<Result<(), CutOff>> {
-        let (mut check, mut line) = (Self::default(), Vec::new());
-        while file
-            .by_ref()
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut line)?
-            > 0
-        {
-            if !line.ends_with(b"\n") {
-                file.skip_until(b'\n')?;
-            }
-            if let Err(cut) = check.line(&line) {
-                return Ok(Err(cut));
-            }
-            line.clear();
-        }
-        Ok(check.end())
     }
 
     /// Checks the next line. Fails if another export begins before the last one has ended.
@@ -95,34 +89,88 @@ fn comment_of(line: &str) -> &[u8] {
     line.split_inclusive("*/").next().unwrap_or(line).as_bytes()
 }
 
-/// Returns a warning if `sql` looks truncated. `sql` must start at a statement boundary.
-pub fn cut_off_warning(sql: &str) -> Option<&'static str> {
+/// Checks a whole file of SQL before any of it runs.
+pub fn check_file(sql: &str) -> Result<(), Incomplete> {
+    TruncationCheck::text(sql)?;
+    check_comments(sql)?;
     let (mut unfinished, mut end) = (None, 0);
     for token in tokens(sql) {
         unfinished = unfinished.or(Some(token)).filter(|_| !token.ends_statement);
         end = token.end();
     }
-    let is_first_line = |lines: &str| lines.lines().next() == Some(sql.trim());
-    if unfinished.is_some_and(|first| !first.is_any(&HARMLESS)) {
-        Some(
-            "warning: the last statement has no semicolon. If the file was cut off, only the beginning of that \
-             statement runs",
-        )
-    } else if comment_closer(&sql[end..]) == Some("*/") {
-        Some("warning: the file ends inside a comment, so it may be cut off")
-    } else if [FIRST_LINE, TRANSACTION_BEGIN]
-        .into_iter()
-        .any(is_first_line)
-    {
-        Some("warning: the file has only the first line of a dump, so it may be cut off")
-    } else {
-        None
+    if comment_closer(&sql[end..]) == Some("*/") {
+        return Err(Incomplete::Comment);
     }
+    match unfinished {
+        Some(first) if !is_harmless(&sql[first.start..]) => Err(Incomplete::Statement),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Whether a statement may run although its end may be missing: it reads, or only adds what it
+/// spells out.
+fn is_harmless(statement: &str) -> bool {
+    let head = head(statement);
+    let outer = || tokens(head.rest).filter(|token| token.depth == 0);
+    let has = |words: &[&str]| outer().any(|token| token.is_any(words));
+    let last = outer().last().filter(|last| last.end() == head.rest.len());
+    let may_lack_digits = last.is_some_and(|it| it.text.starts_with(|c: char| c.is_ascii_digit()));
+    let is_trigger = || outer().any(|token| token.is(";"));
+    match head.verb {
+        _ if head.is_explained => true,
+        Verb::Update | Verb::Delete | Verb::Drop => false,
+        Verb::Insert => !has(&["SELECT", "UPDATE"]),
+        Verb::Create => is_trigger() || !has(&["SELECT", "WHERE"]),
+        Verb::Alter => has(&["ADD"]) && !may_lack_digits,
+        Verb::Pragma => !may_lack_digits,
+        Verb::Select
+        | Verb::Analyze
+        | Verb::Reindex
+        | Verb::Vacuum
+        | Verb::Begin
+        | Verb::Commit
+        | Verb::Rollback
+        | Verb::Savepoint
+        | Verb::Release
+        | Verb::RollbackTo
+        | Verb::Other => true,
+    }
+}
+
+/// Fails if text follows a lone CR in a `--` comment. An editor shows it as the next line, but
+/// SQLite ends a comment only at LF. A whole CREATE may have one, since dumps repeat its text.
+pub fn check_comments(sql: &str) -> Result<(), Incomplete> {
+    if !sql.split('\r').skip(1).any(|it| !it.starts_with('\n')) {
+        return Ok(());
+    }
+    let (mut rest, mut hiding) = (sql, None);
+    let mut all = tokens(sql);
+    let (mut next, mut is_create) = (all.next(), None);
+    while let Some((_, bytes)) = first_token(rest.as_bytes()) {
+        if let Some(token) = next.filter(|it| it.start == sql.len() - rest.len()) {
+            is_create.get_or_insert(token.is("CREATE"));
+            if token.ends_statement {
+                (is_create, hiding) = (None, None);
+            }
+            next = all.next();
+        } else if rest.starts_with("--") {
+            hiding = hiding.or(rest[..bytes].trim_end().split_once('\r'));
+            if hiding.is_some() && is_create != Some(true) {
+                break;
+            }
+        }
+        rest = &rest[bytes..];
+    }
+    hiding.map_or(Ok(()), |(comment, _)| {
+        let shown = comment.chars().take(SHOWN_CHARS_MAX);
+        Err(Incomplete::LineEnd(shown.collect()))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dump::TRANSACTION_BEGIN;
 
     const BODY: &str = "CREATE TABLE t(a);\nINSERT INTO \"t\" (\"a\") VALUES('x');\n";
 
@@ -131,19 +179,13 @@ mod tests {
     }
 
     fn is_whole(text: &str) -> bool {
-        let checked = TruncationCheck::text(text);
-        let by_file = TruncationCheck::file(text.as_bytes()).expect("a slice can be read");
-        assert_eq!(checked, by_file, "{text}");
-        checked.is_ok()
+        TruncationCheck::text(text).is_ok()
     }
 
     #[test]
-    fn no_part_of_an_export_passes_without_a_word() {
+    fn no_part_of_an_export_passes() {
         let export = export();
         let first = FIRST_LINE.len() + "/* ".len();
-        for end in (1..=first).filter(|end| *end != FIRST_LINE.len() + 1) {
-            assert!(cut_off_warning(&export[..end]).is_some(), "{end}");
-        }
         for end in first + 1..export.len() - FIRST_LINE.len() - 1 {
             let part = &export[..end];
             assert!(!is_whole(part), "{part}");
@@ -172,23 +214,66 @@ mod tests {
             without("CREATE"),
             without("/*"),
         ] {
-            assert!(is_whole(&text), "{text}");
-            assert_eq!(cut_off_warning(&text), None, "{text}");
+            assert_eq!(check_file(&text), Ok(()), "{text}");
         }
     }
 
     #[test]
-    fn only_an_unfinished_write_or_comment_gets_a_warning() {
-        for (sql, is_suspect) in [
-            ("SELECT 1;\nDELETE FROM t", true),
-            ("UPDATE t SET a = ';'\n-- all;\n", true),
-            ("DELETE FROM t; /* and", true),
-            ("DELETE FROM t; -- done", false),
-            ("DELETE FROM t; SELECT 1", false),
-            ("BEGIN; DELETE FROM t; commit", false),
-            ("", false),
+    fn only_a_harmless_last_statement_needs_no_semicolon() {
+        for sql in [
+            "SELECT 1;\nDELETE FROM t",
+            "DELETE FROM t\n",
+            "UPDATE t SET a = ';'\n-- all;\n",
+            "WITH old AS (SELECT 1) DELETE FROM t",
+            "DROP TABLE orders",
+            "ALTER TABLE t DROP COLUMN a",
+            "ALTER TABLE t RENAME TO u",
+            "ALTER TABLE t ADD a DEFAULT 10",
+            "PRAGMA user_version = 1",
+            "INSERT INTO t SELECT * FROM u",
+            "INSERT INTO t VALUES(1) ON CONFLICT DO UPDATE SET a = abs(b)",
+            "CREATE TABLE u AS SELECT * FROM t",
+            "CREATE VIEW v AS SELECT * FROM t",
         ] {
-            assert_eq!(cut_off_warning(sql).is_some(), is_suspect, "{sql}");
+            assert_eq!(check_file(sql), Err(Incomplete::Statement), "{sql}");
+            assert_eq!(check_file(&format!("{sql};")), Ok(()), "{sql}");
+        }
+        assert_eq!(check_file("SELECT 1; /* and"), Err(Incomplete::Comment));
+        for sql in [
+            "DELETE FROM t; -- done",
+            "DELETE FROM t; SELECT 1",
+            "BEGIN; DELETE FROM t; commit",
+            "EXPLAIN DELETE FROM t",
+            "INSERT INTO t VALUES(1), ((SELECT 2)) ON CONFLICT DO NOTHING",
+            "CREATE TABLE t(a REFERENCES u ON UPDATE CASCADE)",
+            "CREATE INDEX i ON t(a)",
+            "CREATE TRIGGER r DELETE ON t BEGIN DELETE FROM u WHERE a; END",
+            "ALTER TABLE t ADD a2",
+            "PRAGMA user_version = 1\n",
+            "PRAGMA foreign_keys=ON",
+            "",
+        ] {
+            assert_eq!(check_file(sql), Ok(()), "{sql}");
+        }
+    }
+
+    #[test]
+    fn no_comment_hides_sql_behind_a_carriage_return() {
+        for sql in [
+            "-- a\rSELECT 1;\r",
+            "SELECT 1;\n-- a\rSELECT 2;\nSELECT 3;\n",
+            "DELETE FROM t -- a\rWHERE b\n;",
+            "CREATE TABLE t(a) -- a\r;\rSELECT 1;\r",
+        ] {
+            let refused = Err(Incomplete::LineEnd("-- a".to_owned()));
+            assert_eq!(check_file(sql), refused, "{sql:?}");
+        }
+        for sql in [
+            "SELECT 1;\rSELECT '--\r2';\r-- end\r",
+            "-- a\r\r\nSELECT 1;",
+            "SELECT 1; CREATE VIEW v AS SELECT 1 -- was\r+1\n;",
+        ] {
+            assert_eq!(check_file(sql), Ok(()), "{sql:?}");
         }
     }
 }

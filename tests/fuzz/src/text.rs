@@ -8,7 +8,7 @@ use tidemark_gateway::fuzzing;
 use tidemark_protocol::changes::{Cursor, Since, Tables};
 use tidemark_protocol::contract::{Delivered, OnMiss, ReadContract, ReadHeader};
 use tidemark_protocol::d1::check_name;
-use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
+use tidemark_protocol::dump::check_file;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, DatabaseId, FailureKind, Incarnation, LocalId, Region, RequestId,
 };
@@ -40,7 +40,7 @@ fn texts(text: &str) {
     round_trip::<Cursor>(text);
     round_trip::<Tables>(text);
     let _ = text.parse::<Since>();
-    let _ = (TruncationCheck::text(text), cut_off_warning(text));
+    let _ = check_file(text);
     round_trip::<Region>(text);
     round_trip::<DatabaseId>(text);
     round_trip::<RequestId>(text);

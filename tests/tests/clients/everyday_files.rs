@@ -55,7 +55,7 @@ fn write_files(folder: &Path) -> Vec<&'static str> {
         ("unistr.sql", unistr.into()),
         (
             "windows.csv",
-            b"id;name;code\r\n1;\"Z\xfcrich; \x80\nSee\";007\r\n2;;010\r\n".into(),
+            "id;name;code\r\n1;\"Zürich; €\nSee\";007\r\n2;;010\r\n".into(),
         ),
         ("marked.csv", tabs.replace('\t', ",").into()),
         (

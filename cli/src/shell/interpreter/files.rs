@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use clap::error::ErrorKind;
 use tidemark_client::SessionStart;
-use tidemark_convert::{Source, convert_cr_to_lf, line_end_warning};
-use tidemark_protocol::dump::{TruncationCheck, cut_off_warning};
+use tidemark_convert::{Source, decode};
+use tidemark_protocol::dump::check_file;
 
 use super::{Interpreter, OutputStyle};
 use crate::commands::transfer::{self, Destination, Endpoint};
@@ -42,14 +42,7 @@ impl Interpreter {
     /// Runs a file of SQL as if it was typed.
     pub(super) async fn read(&mut self, path: &Path, out: &mut Out<'_>) -> anyhow::Result<()> {
         let sql = read_sql_file(path)?;
-        let sql = convert_cr_to_lf(&sql);
-        TruncationCheck::text(&sql).with_context(|| format!("read '{}'", path.display()))?;
-        for warning in cut_off_warning(&sql)
-            .into_iter()
-            .chain(line_end_warning(&sql))
-        {
-            note!("{warning}");
-        }
+        check_file(&sql).with_context(|| format!("read '{}'", path.display()))?;
         let was_in_transaction = self.in_transaction();
         self.take(&sql, out).await?;
         self.run_queued(out).await?;
@@ -147,5 +140,6 @@ fn read_sql_file(path: &Path) -> anyhow::Result<String> {
     if size > TEXT_BYTES_MAX {
         bail!("'{shown}' has {size} bytes, .read takes {TEXT_BYTES_MAX}: use .import");
     }
-    std::fs::read_to_string(path).with_context(|| format!("read '{shown}'"))
+    let read = || anyhow::Ok(decode(&std::fs::read(path)?, None)?.into_owned());
+    read().with_context(|| format!("read '{shown}'"))
 }

@@ -91,9 +91,8 @@ impl Interpreter {
             .as_ref()
             .is_some_and(|dump| dump.statements == 0)
         {
-            terminal::note!(
-                "warning: the input ends after the first line of a dump, so it may be cut off"
-            );
+            self.loading = None;
+            bail!("the input ends after the first line of a dump, so it may be cut off");
         }
         self.end_dump(out).await?;
         self.run_queued(out).await?;

@@ -1,4 +1,4 @@
-//! Looks at all cells of a column, to choose its type and to report what may surprise the user.
+//! Looks at all cells of a column, to choose its type and to refuse what it would store wrongly.
 
 use std::net::Ipv4Addr;
 
@@ -10,6 +10,7 @@ use crate::excerpt;
 use crate::number::{Number, is_digits, normalize_decimal, parse_infinity};
 use crate::options::RowOptions;
 use crate::table::{Affinity, Column};
+use crate::zeros::Zeros;
 
 /// Statistics on the cells of one column, for inferring its type.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,7 @@ pub(super) struct ColumnStats {
     reals: u64,
     /// Cells that would be bytes in a BLOB column.
     hex: u64,
+    not_hex: Tally,
     words: Tally,
     /// Whether any cell in `words` is real text, not just a number with a currency sign or thousands separators.
     has_prose: bool,
@@ -35,13 +37,15 @@ pub(super) struct ColumnStats {
     thousands: Tally,
     /// Numbers such as `1.5`, whose point must be a decimal point.
     points: Tally,
-    /// Numbers with a trailing zero, such as `1.10`. They may be version numbers, for which the zero matters.
-    padded: Tally,
-    has_one_decimal: bool,
+    /// Whether the file does not show if the point of `thousands` is a decimal one.
+    has_doubtful_point: bool,
+    zeros: Zeros,
+    /// In a new column, numbers that may be versions.
+    versions: Tally,
+    /// In an existing column, the first cell that would change as a number, and how.
+    loss: Option<String>,
     /// Words that other programs write for NULL.
     nulls: Tally,
-    /// The cells in `nulls` that are not quoted.
-    bare_nulls: Tally,
     quoted_words: Tally,
     /// Cells such as `""`, which may be empty texts or missing numbers.
     quoted_blanks: Tally,
@@ -66,7 +70,13 @@ impl Tally {
 }
 
 impl ColumnStats {
-    pub(super) fn observe(&mut self, cell: &Cell<'_>, line: u64, options: &RowOptions) {
+    pub(super) fn observe(
+        &mut self,
+        cell: &Cell<'_>,
+        line: u64,
+        is_new: bool,
+        options: &RowOptions,
+    ) {
         let text = &*cell.text;
         if cell.is_quoted && cell.is_blank() {
             self.quoted_blanks.add(text, line);
@@ -76,7 +86,10 @@ impl ColumnStats {
             return;
         }
         self.filled += 1;
-        self.hex += u64::from(hex_digits(text).is_some());
+        match hex_digits(text) {
+            Some(_) => self.hex += 1,
+            None => self.not_hex.add(text, line),
+        }
         let pointed = (!is_digits(text))
             .then(|| normalize_decimal(text))
             .flatten();
@@ -87,8 +100,6 @@ impl ColumnStats {
             }
             if is_quoted_word(cell) {
                 self.quoted_words.add(text, line);
-            } else if is_null_word(text) {
-                self.bare_nulls.add(text, line);
             }
             return match pointed {
                 Some(_) if text.contains(',') => self.commas.add(text, line),
@@ -106,14 +117,13 @@ impl ColumnStats {
                 Some(_) => self.thousands.add(text, line),
                 None => self.points.add(text, line),
             }
-            match number
-                .fraction
-                .filter(|_| number.exponent.is_none())
-                .map(str::as_bytes)
-            {
-                Some([_]) => self.has_one_decimal = true,
-                Some([.., b'0']) => self.padded.add(text, line),
-                _ => {}
+        }
+        if !options.round_numbers && read.is_none() {
+            if is_new && self.versions.count == 0 && self.zeros.suggests_versions(number) {
+                self.versions.add(text, line);
+            } else if !is_new && self.loss.is_none() {
+                let loss = self.zeros.loss(number);
+                self.loss = loss.map(|loss| format!("\"{}\" on line {line} {loss}", excerpt(text)));
             }
         }
         let is_too_large = number.is_whole() && number.integer().is_none();
@@ -136,14 +146,30 @@ impl ColumnStats {
         self.filled == 0
     }
 
+    /// Whether all cells are integers, as the row numbers of pandas and R are.
+    pub(super) fn has_only_integers(&self) -> bool {
+        self.integers == self.filled
+    }
+
+    /// Marks the columns in which `1.234` may mean 1234. Spreadsheets that write so separate cells
+    /// by semicolons or tabs.
+    pub(super) fn doubt_points(columns: &mut [Self]) {
+        let numbers = || columns.iter().filter(|it| it.words.count == 0);
+        let shows_point =
+            numbers().any(|it| it.points.count > 0) && numbers().all(|it| it.commas.count == 0);
+        for it in columns {
+            it.has_doubtful_point = !shows_point && it.points.count == 0 && it.thousands.count > 0;
+        }
+    }
+
     /// Chooses the type of a new column. It is numeric only if every cell keeps its digits there.
     pub(super) fn affinity(&self, options: &RowOptions) -> Affinity {
         let is_grouped = options.decimal_comma
             && self.integers > 0
             && self.ambiguous.count < self.thousands.count;
         if self.is_empty()
-            || self.words.count + self.codes.count + self.commas.count > 0
-            || self.mixed_points(options).is_some()
+            || self.words.count + self.codes.count + self.commas.count + self.versions.count > 0
+            || self.unclear_points(options).is_some()
         {
             Affinity::Text
         } else if self.reals == 0 && (self.ambiguous.count == 0 || is_grouped) {
@@ -179,8 +205,13 @@ impl ColumnStats {
                 "is text, because {long} has more digits than SQLite's numbers (--round-numbers)"
             ));
         }
-        if let Some(mixed) = self.mixed_points(options) {
-            return Some(format!("is text, because it {mixed}"));
+        if let Some(version) = &self.versions.first {
+            return Some(format!(
+                "is text, because {version} may be a version, where 1.10 is not 1.1 (--round-numbers)"
+            ));
+        }
+        if let Some(unclear) = self.unclear_points(options) {
+            return Some(format!("is text, because it {unclear}"));
         }
         let code = self
             .codes
@@ -190,26 +221,28 @@ impl ColumnStats {
         Some(format!("is text, to keep {code} as it is written"))
     }
 
-    /// Fails if, with `--decimal-comma`, a numeric column uses `.` both as a decimal point and as a thousands separator.
+    /// Fails if the column would store something else than a cell may mean.
     pub(super) fn check(&self, column: &Column, options: &RowOptions) -> anyhow::Result<()> {
-        if column.affinity.is_numeric()
-            && let Some(mixed) = self.mixed_points(options)
+        let name = &column.name;
+        if column.affinity.is_numeric() {
+            if let Some(unclear) = self.unclear_points(options) {
+                bail!("column {name} {unclear}");
+            } else if let Some(loss) = &self.loss {
+                bail!("column {name}: {loss}");
+            }
+        } else if column.affinity == Affinity::Blob
+            && self.hex > 0
+            && let Some(text) = &self.not_hex.first
         {
             bail!(
-                "column {} {mixed}: write them alike, or leave out --decimal-comma",
-                column.name
+                "column {name} is a BLOB with hexadecimal digits, but {text} is none: use JSON to mix bytes and texts"
             );
         }
         Ok(())
     }
 
     /// Returns notes on conversions that may surprise the user. Each is printed after the column's name.
-    pub(super) fn remarks(
-        &self,
-        column: &Column,
-        delimiter: u8,
-        options: &RowOptions,
-    ) -> Vec<String> {
+    pub(super) fn remarks(&self, column: &Column, options: &RowOptions) -> Vec<String> {
         let mut remarks = Vec::new();
         let mut remark = |applies: bool, cells: &Tally, what: &str| {
             if applies && let Some(first) = &cells.first {
@@ -218,16 +251,6 @@ impl ColumnStats {
         };
         if column.affinity.is_numeric() {
             remark(
-                true,
-                &self.codes,
-                "which a number stores without its leading zeros or sign",
-            );
-            remark(
-                self.has_one_decimal,
-                &self.padded,
-                "which loses its last zero: for versions, make the table with a TEXT column first",
-            );
-            remark(
                 options.null.as_deref() != Some(""),
                 &self.quoted_blanks,
                 if column.keeps_empty_texts {
@@ -235,13 +258,6 @@ impl ColumnStats {
                 } else {
                     "which is read as a missing value, not as an empty text"
                 },
-            );
-            let may_be_thousands =
-                delimiter != b',' && !options.decimal_comma && self.points.count == 0;
-            remark(
-                may_be_thousands,
-                &self.thousands,
-                "read with a decimal point: --decimal-comma reads 1.234 as 1234",
             );
         }
         remark(
@@ -255,24 +271,10 @@ impl ColumnStats {
             "which stays text, because it stands in quotes",
         );
         remark(
-            column.affinity.is_strict(),
-            match column.keeps_quoted_words {
-                true => &self.bare_nulls,
-                false => &self.nulls,
-            },
-            "which is read as empty",
-        );
-        remark(
             !column.affinity.is_strict() && options.null.is_none(),
             &self.nulls,
             "which stays text (--null reads a word as empty)",
         );
-        if column.affinity == Affinity::Blob && self.hex < self.filled {
-            remarks.push(
-                "is a BLOB: cells of hexadecimal digits become bytes, and the others stay text"
-                    .to_owned(),
-            );
-        }
         if self.integers + self.reals > 0 {
             if column.affinity == Affinity::Numbers {
                 remarks.push(
@@ -290,11 +292,20 @@ impl ColumnStats {
         remarks
     }
 
-    fn mixed_points(&self, options: &RowOptions) -> Option<String> {
-        let (point, thousands) = (self.points.first.as_ref()?, self.thousands.first.as_ref()?);
-        options.decimal_comma.then(|| {
-            format!("has a decimal point in {point}, and perhaps thousands in {thousands}")
-        })
+    /// Says why it is unclear what the column's points mean, if it is.
+    fn unclear_points(&self, options: &RowOptions) -> Option<String> {
+        let thousands = self.thousands.first.as_ref()?;
+        match &self.points.first {
+            Some(point) if options.decimal_comma => Some(format!(
+                "has a decimal point in {point}, and perhaps thousands in {thousands}: write them alike, or leave out \
+                 --decimal-comma"
+            )),
+            Some(_) | None => self.has_doubtful_point.then(|| {
+                format!(
+                    "has {thousands}, which has thousands with --decimal-comma, and decimals with --decimal-point"
+                )
+            }),
+        }
     }
 }
 

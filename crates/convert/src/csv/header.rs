@@ -39,9 +39,10 @@ pub(super) fn columns(
                 columns.push(None);
                 continue;
             }
-            if place == 1 && known.is_some() && lookup(&name).is_none() {
+            let has_no_place = known.is_some() && lookup(&name).is_none();
+            if place == 1 && has_no_place && survey.has_only_integers() {
                 script.note(
-                    "column 1 has no name, like the row labels of pandas and R, and is left out"
+                    "column 1 has no name, like the row numbers of pandas and R, and is left out"
                         .to_owned(),
                 );
                 columns.push(None);

@@ -264,13 +264,18 @@ fn detect_delimiter<'t>(
     scored.sort_by_key(|(score, _)| Reverse(*score));
     let mut scored = scored.into_iter();
     if let Some((score, best)) = scored.next() {
-        if let Some((_, other)) = scored.find(|(other, _)| other.fitting_rows == score.fitting_rows)
-        {
-            let [best, other] =
-                [&best, &other].map(|sample| char::from(sample.start.dialect.delimiter));
-            script.note(format!(
-                "cells are split at {best:?}, though {other:?} would fit too (--delimiter)"
-            ));
+        let ties = |other: Score| {
+            Score {
+                cells: score.cells,
+                ..other
+            } == score
+        };
+        if let Some((_, other)) = scored.find(|(other, _)| ties(*other)) {
+            let [best, other] = [&best, &other].map(|sample| sample.start.dialect.delimiter);
+            if best != b'\t' {
+                let [best, other] = [best, other].map(char::from);
+                bail!("the cells may end at {best:?} or at {other:?}: say which with --delimiter");
+            }
         }
         return Ok(best);
     }

@@ -37,7 +37,8 @@ pub(super) fn uses_csv_quoting(
             "the quote opened on line {} encloses lines that look like rows",
             row.line
         );
-        if has_tabs && (row.cells.len() > 2 || row.cells.iter().any(Cell::looks_numeric)) {
+        let is_number = |cell: &Cell<'_>| !cell.is_quoted && cell.looks_numeric();
+        if has_tabs && row.cells.len() > 2 || row.cells.iter().any(is_number) {
             bail!("{doubt}: --no-quotes reads them as rows, and --quotes as one cell");
         }
         script.note(format!(

@@ -40,13 +40,9 @@ fn a_quote_swallows_no_rows() {
         "line 2 encloses lines that look like rows",
     );
     reads("t.tsv --quotes", "", doubtful, r"id:1,v:'a\n2\tb'", "");
-    reads(
-        "t.csv",
-        "",
-        doubtful.replace('\t', ","),
-        r"id:1,v:'a\n2,b'",
-        "look like rows",
-    );
+    refuses("t.csv", "", doubtful.replace('\t', ","), "--no-quotes");
+    let address = "a,b\nAnn,\"Lane\nYork, UK\"\n";
+    reads("t.csv", "", address, r"a:'Ann',b:'Lane\nYork, UK'", "");
 }
 
 #[test]
@@ -137,12 +133,13 @@ fn the_table_is_found_between_titles_and_footers() {
         "line 5",
     );
     let summed = "a,n\nx,1\nTotal,1\n";
+    refuses("t.csv", "", summed, "--last-line 2");
     reads(
-        "t.csv",
+        "t.csv --last-line 3",
         "",
         summed,
         "a:'x',n:1 a:'Total',n:1",
-        "--last-line 2",
+        "",
     );
     reads("t.csv --last-line 2", "", summed, "a:'x',n:1", "");
 }
@@ -203,7 +200,7 @@ fn empty_cells_rows_and_files_are_taken() {
         "a REAL, b TEXT",
         "a,b\nNA,NA\n",
         "a:null,b:'NA'",
-        "read as empty",
+        "",
     );
     let table = "a TEXT NOT NULL DEFAULT 'new', b INTEGER DEFAULT 7, c INTEGER";
     reads(
@@ -252,7 +249,18 @@ fn a_new_column_keeps_every_digit() {
             "more digits",
         ),
         ("1.0e-999", "v:'1.0e-999'", "more digits"),
-        ("1.1\n1.10", "v:1.1 v:1.1", "\"1.10\" on line 3"),
+        ("1.1\n1.10", "v:'1.1' v:'1.10'", "\"1.10\" on line 3"),
+        ("3.10\n3.9", "v:'3.10' v:'3.9'", "may be a version"),
+        (
+            "9.90\n9.95\n12.5\n5\n5.00",
+            "v:9.9 v:9.95 v:12.5 v:5.0 v:5.0",
+            "",
+        ),
+        (
+            "1152921504606847000\n0.5",
+            "v:'1152921504606847000' v:'0.5'",
+            "more digits",
+        ),
         ("$5", "v:'$5'", "not written as"),
         ("1\nn/a", "v:'1' v:'n/a'", "\"n/a\" on line 3"),
     ] {
@@ -266,13 +274,7 @@ fn a_new_column_keeps_every_digit() {
         &format!("v:'{long}'"),
         "more digits",
     );
-    reads(
-        "t.json",
-        "",
-        "{\"v\":9.9900000000000002131}",
-        "v:9.99",
-        "rounded",
-    );
+    reads("t.json", "", "{\"v\":9.9900000000000002131}", "v:9.99", "");
 }
 
 #[test]
@@ -281,6 +283,7 @@ fn a_column_that_would_change_a_digit_refuses_the_number() {
         ("v INTEGER", "11040320260000000001"),
         ("v REAL", "9007199254740993"),
         ("v DECIMAL(30,2)", "123456789012345678901.23"),
+        ("v REAL", "1152921504606847000"),
         ("v REAL", "1e400"),
     ] {
         refuses(
@@ -346,13 +349,7 @@ fn a_column_without_a_type_gets_numbers_only_from_an_export() {
 #[test]
 fn a_decimal_comma_counts_for_numbers_alone() {
     let comma = "t.csv --decimal-comma";
-    reads(
-        comma,
-        "",
-        "a;b, kg\nx;1,5\n",
-        "a:'x',b, kg:1.5",
-        "would fit too",
-    );
+    reads(comma, "", "a;b, kg\nx;1,5\n", "a:'x',b, kg:1.5", "");
     reads(
         comma,
         "a DECIMAL, b REAL, c TEXT",
@@ -369,12 +366,66 @@ fn a_decimal_comma_counts_for_numbers_alone() {
         "",
     );
     refuses(comma, "a REAL", "a\n1.5\n1.234\n", "\"1.234\" on line 3");
+}
+
+#[test]
+fn a_point_that_may_part_thousands_needs_a_sign_or_a_flag() {
+    let text = "a;b\n1.234;x\n";
+    reads("t.csv", "", text, "a:'1.234',b:'x'", "--decimal-point");
+    refuses("t.csv", "a INT, b", text, "\"1.234\" on line 2");
+    reads("t.csv --decimal-point", "", text, "a:1.234,b:'x'", "");
+    reads("t.csv", "", "a;b\n1.234;0.5\n", "a:1.234,b:0.5", "");
+    reads("t.csv", "", "a,b\n1.234,x\n", "a:1.234,b:'x'", "");
+}
+
+#[test]
+fn an_existing_column_loses_no_zero_that_may_count() {
+    for (cells, rounded) in [
+        (["1.1", "1.10"], "v:1.1 v:1.1"),
+        (["1", "007"], "v:1.0 v:7.0"),
+        (["1", "+49"], "v:1.0 v:49.0"),
+    ] {
+        let csv = format!("v\n{}\n", cells.join("\n"));
+        let json = cells.map(|cell| format!("{{\"v\":\"{cell}\"}}\n")).concat();
+        for (name, text, line) in [("t.csv", csv, "line 3"), ("t.json", json, "line 2")] {
+            refuses(name, "v REAL", &text, line);
+            reads(
+                &format!("{name} --round-numbers"),
+                "v REAL",
+                &text,
+                rounded,
+                "",
+            );
+        }
+    }
     reads(
         "t.csv",
+        "v REAL",
+        "v\n9.90\n9.5\n+0.5\n",
+        "v:9.9 v:9.5 v:0.5",
         "",
-        "a;b\n1.234;x\n",
-        "a:1.234,b:'x'",
-        "--decimal-comma",
+    );
+}
+
+#[test]
+fn what_may_be_meant_otherwise_is_refused() {
+    for (columns, text, cause) in [
+        ("", "1,Ann\n2,Bob\n", "--no-header"),
+        ("", "Ann,1990\nBob,1985\n", "--no-header"),
+        ("", "a,b\n1,2\na,b\n3,4\n", "line 3 repeats"),
+        ("", "a;b,c\n1;2,5\n", "--delimiter"),
+        ("v BLOB", "v\ncafe\ntea\n", "\"tea\" on line 3"),
+        ("v TEXT", ",v\nMazda,a\n", "no column \"column_1\""),
+    ] {
+        refuses("t.csv", columns, text, cause);
+    }
+    reads("t.csv", "", "a,2024\nx,7\n", "a:'x',2024:7", "");
+    reads("t.csv --header-line 1", "", "a,1\nx,7\n", "a:'x',1:7", "");
+    refuses(
+        "t.sql",
+        "",
+        "-- MySQL dump 10.13\nSELECT 'a\\nb';",
+        "as CSV",
     );
 }
 
@@ -406,14 +457,10 @@ fn answers_in_json_stand_for_their_rows() {
 }
 
 #[test]
-fn a_comment_of_sql_ends_at_any_line_end() {
-    reads(
-        "t.sql",
-        "",
-        "CREATE TABLE t(a);\r-- it's\rINSERT INTO t VALUES('--\r');\r",
-        r"a:'--\r'",
-        "",
-    );
+fn no_comment_of_sql_swallows_lines_that_end_in_cr() {
+    let sql = "CREATE TABLE t(a);\rINSERT INTO t VALUES('--\r');\r";
+    reads("t.sql", "", sql, r"a:'--\r'", "");
+    refuses("t.sql", "", format!("-- it's\r{sql}"), "carriage return");
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -616,7 +663,6 @@ fn a_word_in_a_numeric_column_needs_quotes_that_say_so() {
     let kept = "id:1,n:'NA' id:2,n:null";
     let text = "id,n\n1,\"NA\"\n2,NA\n";
     reads("t.csv", columns, text, kept, "on line 2, which stays text");
-    reads("t.csv", columns, text, kept, "on line 3, which is read as");
     for text in [
         "id,n\n1,n/a\n",
         "id,n\n1,\"1,5\"\n",
@@ -637,9 +683,11 @@ fn one_column_of_an_earlier_export_keeps_its_nulls_and_bars() {
 }
 
 #[test]
-fn a_file_that_may_be_cut_off_gets_a_warning() {
+fn sql_that_may_be_cut_off_runs_only_if_that_is_harmless() {
     let sql = "CREATE TABLE t(a); INSERT INTO t VALUES(1),(2);\nDELETE FROM t WHERE a = 1";
-    reads("t.sql", "", sql, "a:2", "no semicolon");
+    refuses("t.sql", "", sql, "no semicolon");
+    refuses("t.sql", "", "PRAGMA foreign_keys=OFF;\n", "cut off");
+    reads("t.sql", "", &sql[..sql.rfind(';').unwrap()], "a:1 a:2", "");
     reads("t.csv", "", "a,b\n1,2", "a:1,b:2", "no line end");
 }
 

@@ -267,10 +267,19 @@ fn formulas_are_reported_and_escaped_on_request() {
 }
 
 #[test]
-fn text_that_is_not_utf8_is_reported() {
-    let sql = "CREATE TABLE t(v); INSERT INTO t VALUES(CAST(x'e9' AS TEXT));";
+fn text_that_is_not_utf8_is_not_exported_as_another() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("sql");
+    let sql = "CREATE TABLE t(v); INSERT INTO t VALUES('a'),(CAST(x'e9' AS TEXT));";
+    fs::write(&path, sql).unwrap();
     for format in [FileFormat::Csv, FileFormat::Json] {
-        let (_, note) = export(&mut Database::new(sql).unwrap(), format, false);
-        assert!(note.contains("not UTF-8"), "{note}");
+        let output = OutputFile {
+            format,
+            tables: Vec::new(),
+            escape_formulas: false,
+        };
+        let work = tempfile::tempdir().unwrap();
+        let error = from_sql(&path, &output, work.path(), usize::MAX).unwrap_err();
+        assert!(error.to_string().starts_with("row 2 has a text"), "{error}");
     }
 }

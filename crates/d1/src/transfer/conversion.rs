@@ -65,17 +65,11 @@ pub(super) async fn to_sql(
     converter.convert(spool, file, conversion, within).await
 }
 
-/// Returns a `SourceFile` for an SQL upload that needs conversion, because it is compressed or has CR line endings.
+/// Returns a `SourceFile` for an SQL upload that is compressed.
 pub(super) async fn implied_source(gateway: &D1Gateway, file: &SpoolFile) -> Option<SourceFile> {
     gateway.transfers.spool().ok()?.config.converter.as_ref()?;
     let head = head(file).await.ok()?;
-    let is_needed = match Content::of(&head) {
-        Content::Gzip | Content::Zstd => true,
-        Content::Text => {
-            head.trim_ascii_end().contains(&b'\r') && !head.trim_ascii_end().contains(&b'\n')
-        }
-        Content::Sqlite | Content::Other(_) => false,
-    };
+    let is_needed = matches!(Content::of(&head), Content::Gzip | Content::Zstd);
     is_needed.then(|| SourceFile {
         name: "upload.sql".to_owned(),
         ..SourceFile::default()

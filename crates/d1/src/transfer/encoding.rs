@@ -4,14 +4,12 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16LE};
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
 use tidemark_gateway::transfer::spool::{Spool, SpoolFile};
 use tidemark_host::DiskFile;
 use tidemark_protocol::Failure;
 use tidemark_protocol::convert::{Content, HEAD_BYTES};
 
-/// The size of a UTF-16 code unit, and so of the byte-order mark.
-const UNIT_BYTES: u64 = 2;
 /// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -41,12 +39,6 @@ pub(super) fn ensure_utf_8(
     let Some((encoding, _)) = Encoding::for_bom(&begin).filter(|(found, _)| *found != UTF_8) else {
         return Ok((file, opened));
     };
-    if file.bytes() % 2 == 1 {
-        let length = file.bytes();
-        return Err(Failure::bad_request(format!(
-            "the file is not UTF-16, as its mark says: it has {length} bytes, an odd number"
-        )));
-    }
     let mut to = spool.create()?;
     decode_utf_16(&opened, encoding, |text| Ok(to.write(text.as_bytes())?))?;
     let written = to.finish();
@@ -54,16 +46,16 @@ pub(super) fn ensure_utf_8(
     Ok((written, opened))
 }
 
-/// Decodes a file of an even length that begins with a byte-order mark, and passes the text to `write` piece by piece.
+/// Decodes a file that begins with a byte-order mark, and passes the text to `write` piece by piece.
 fn decode_utf_16(
     file: &DiskFile,
     encoding: &'static Encoding,
     mut write: impl FnMut(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut decoder = encoding.new_decoder_without_bom_handling();
+    let mut decoder = encoding.new_decoder_with_bom_removal();
     let mut bytes = vec![0; BUFFER_BYTES];
     let mut text = String::with_capacity(2 * BUFFER_BYTES);
-    let (mut offset, mut line) = (UNIT_BYTES, 1);
+    let (mut offset, mut line) = (0, 1);
     loop {
         let length = file
             .read_at(&mut bytes, offset)
@@ -72,18 +64,9 @@ fn decode_utf_16(
             decoder.decode_to_string_without_replacement(&bytes[..length], &mut text, length == 0);
         offset += read as u64;
         line += text.matches('\n').count();
-        if let DecoderResult::Malformed(bad, after) = result {
-            let mut unit = [0; 2];
-            let read = file.read_exact_at(&mut unit, offset - u64::from(bad + after));
-            read.map_err(|error| unreadable(&error))?;
-            let unit = if encoding == UTF_16LE {
-                u16::from_le_bytes(unit)
-            } else {
-                u16::from_be_bytes(unit)
-            };
-            return Err(Failure::bad_request(format!(
-                "the file is not UTF-16, as its mark says: line {line} has half a character, 0x{unit:04x}"
-            )));
+        if let DecoderResult::Malformed(..) = result {
+            let text = format!("line {line} is not UTF-16, which the file's mark names");
+            return Err(Failure::bad_request(text));
         }
         write(&text)?;
         text.clear();
@@ -106,18 +89,18 @@ mod tests {
 
     use super::*;
 
-    /// The decoder buffers code units between reads. An error must still report the right code unit.
+    /// The decoder buffers code units between reads. An error must still report the right line.
     #[test]
     fn surrogates_are_decoded_or_named_wherever_a_read_ends() {
         let (high, low, a) = (0xd83d, 0xde00, u16::from(b'a'));
         let cases: [(&[u16], _); 5] = [
-            (&[high, low, a], None),
-            (&[high, a, a], Some(high)),
-            (&[high, high + 1, low], Some(high)),
-            (&[low, a], Some(low)),
-            (&[high], Some(high)),
+            (&[high, low, a], false),
+            (&[high, a, a], true),
+            (&[high, high + 1, low], true),
+            (&[low, a], true),
+            (&[high], true),
         ];
-        for (tail, half) in cases {
+        for (tail, has_half) in cases {
             for lines in BUFFER_BYTES / 2 - 3..=BUFFER_BYTES / 2 {
                 for order in [u16::to_le_bytes, u16::to_be_bytes] {
                     let units = [&[0xfeff][..], &vec![u16::from(b'\n'); lines], tail].concat();
@@ -132,10 +115,10 @@ mod tests {
                         text.push_str(piece);
                         Ok(())
                     });
-                    if let Some(half) = half {
+                    if has_half {
                         let message = decoded.unwrap_err().message;
-                        let end = format!("line {} has half a character, 0x{half:04x}", lines + 1);
-                        assert!(message.ends_with(&end), "{message}");
+                        let start = format!("line {} is not UTF-16", lines + 1);
+                        assert!(message.starts_with(&start), "{message}");
                     } else {
                         decoded.unwrap();
                         assert!(text == String::from_utf16(&units[1..]).unwrap());

@@ -1,12 +1,10 @@
 //! Detects whether an uploaded SQL file, in UTF-8, is truncated.
 
-use std::io::{self, BufReader};
+use std::io;
 
 use tidemark_host::DiskFile;
 use tidemark_protocol::Failure;
-use tidemark_protocol::dump::{
-    FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END, TruncationCheck, cut_off_warning,
-};
+use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN, TRANSACTION_END};
 
 use super::encoding::unreadable;
 
@@ -20,20 +18,7 @@ pub(super) fn check(file: &DiskFile, bytes: u64) -> Result<Option<&'static str>,
         let text = "the file is a dump that broke off before its COMMIT: make the dump again";
         return Err(Failure::bad_request(text.to_owned()));
     }
-    let checked = TruncationCheck::file(BufReader::with_capacity(BUFFER_BYTES, file.at(0)));
-    checked
-        .map_err(unreadable)?
-        .map_err(|cut| Failure::bad_request(cut.to_string()))?;
-    let from = bytes.saturating_sub(BUFFER_BYTES as u64);
-    let tail = read(file, bytes, from, BUFFER_BYTES).map_err(unreadable)?;
-    let tail = String::from_utf8_lossy(&tail);
-    if from == 0 {
-        return Ok(cut_off_warning(&tail));
-    }
-    // Exact statement boundaries need the whole text. For a warning, a semicolon at the end of a line is enough.
-    let mut ends = tail.match_indices(';').map(|(at, _)| &tail[at + 1..]);
-    let last = ends.rfind(|rest| rest.trim().is_empty() || rest.starts_with(['\r', '\n', ' ']));
-    Ok(cut_off_warning(last.unwrap_or(&tail)))
+    Ok(None)
 }
 
 /// Whether the file starts like the output of `GET dump`, but lacks the final COMMIT line.

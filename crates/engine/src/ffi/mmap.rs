@@ -48,8 +48,8 @@ enum Mapping {
 }
 
 impl MappedText {
-    /// Maps the file and validates it as UTF-8. The inner error has the offset and value of the first invalid byte.
-    pub(crate) fn open(file: &Arc<dyn StoredFile>) -> io::Result<Result<Self, (usize, u8)>> {
+    /// Maps the file and validates it as UTF-8. The inner error is the first invalid line.
+    pub(crate) fn open(file: &Arc<dyn StoredFile>) -> io::Result<Result<Self, usize>> {
         let mapping = match file.to_map() {
             // SAFETY: the caller sees to it that the file does not change.
             Some(file) => Mapping::ReadOnly(unsafe { MmapOptions::new().map(file)? }),
@@ -57,7 +57,8 @@ impl MappedText {
         };
         let bytes = mapping.bytes();
         let checked = std::str::from_utf8(bytes).map(|_| ());
-        let checked = checked.map_err(|error| (error.valid_up_to(), bytes[error.valid_up_to()]));
+        let lines = |end: usize| bytes[..end].split(|byte| *byte == b'\n').count();
+        let checked = checked.map_err(|error| lines(error.valid_up_to()));
         Ok(checked.map(|()| Self(mapping)))
     }
 

@@ -20,12 +20,8 @@ pub enum SqlFileError {
     #[error("the file cannot be read: {0}")]
     Io(io::Error),
     /// The file is binary, or has another encoding.
-    #[error("the file is not UTF-8: byte {at} is 0x{byte:02x}")]
-    Encoding {
-        /// The offset of the first invalid byte.
-        at: usize,
-        byte: u8,
-    },
+    #[error("line {line} is not UTF-8: name its encoding with `tidemark import --encoding`")]
+    Encoding { line: usize },
 }
 
 impl From<io::Error> for SqlFileError {
@@ -39,7 +35,7 @@ impl SqlFile {
     pub fn open(file: Arc<dyn StoredFile>) -> Result<Self, SqlFileError> {
         match MappedText::open(&file)? {
             Ok(text) => Ok(Self { file, text }),
-            Err((at, byte)) => Err(SqlFileError::Encoding { at, byte }),
+            Err(line) => Err(SqlFileError::Encoding { line }),
         }
     }
 
@@ -71,8 +67,8 @@ mod tests {
     #[test]
     fn bytes_that_are_no_text_are_named() {
         on_each_disk(|directory| {
-            let refused = open(directory, b"SELECT '\xff'").expect_err("no text");
-            assert_eq!(refused.to_string(), "the file is not UTF-8: byte 8 is 0xff");
+            let refused = open(directory, b"SELECT\n'\xff'").expect_err("no text");
+            assert!(refused.to_string().starts_with("line 2 is not UTF-8"));
             assert_eq!(open(directory, b"").expect("text").text(), "");
         });
     }

@@ -127,6 +127,7 @@ function described({ name }: File): object | undefined {
     short_rows: field("import-short-rows").checked || undefined,
     no_header: field("import-no-header").checked,
     decimal_comma: field("import-decimal-comma").checked,
+    decimal_point: field("import-decimal-point").checked || undefined,
   };
 }
 

@@ -206,8 +206,11 @@ async fn only_the_way_up_runs_and_other_files_are_named(project: &Project<'_>) {
     let goose = format!("-- +goose Up\r{INIT}\r-- +goose Down\rDROP TABLE likes;");
     project.write("migrations/9_init.sql", &goose);
     let text = project.fails("migrations apply").await;
-    assert!(text.contains("one kind of line end"), "{text}");
-    project.write("migrations/9_init.sql", &goose.replace("\r\n", "\r"));
+    assert!(text.contains("LF or CRLF"), "{text}");
+    project.write(
+        "migrations/9_init.sql",
+        &goose.replace("\r\n", "\r").replace('\r', "\n"),
+    );
     project.write(
         "migrations/10_more/up.sql",
         "INSERT INTO users VALUES (NULL);",

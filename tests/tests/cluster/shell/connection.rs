@@ -96,7 +96,7 @@ async fn settings_and_counters_last_until_another_database_is_opened() {
     assert_eq!(shell.prints(script).await, want);
 
     // JSON output has D1's `meta`, whose `changes` includes the rows that a cascade deleted.
-    let delete = "DELETE FROM users WHERE id = 1";
+    let delete = "DELETE FROM users WHERE id = 1;";
     let output = shell.pipe(&["--json"], delete).await;
     let document: Value = serde_json::from_slice(&output.stdout).expect("one document");
     assert_eq!(document["meta"]["changes"], 3, "{document}");

@@ -312,34 +312,3 @@ async fn request_that_makes_no_sense_is_refused() {
         json!("Input file x.sql missing or invalid")
     );
 }
-
-#[tokio::test]
-async fn export_without_its_end_is_refused_and_an_unfinished_statement_gets_a_warning() {
-    use tidemark_protocol::dump::{FIRST_LINE, SECOND_LINE};
-
-    let world = World::leading().await;
-    let cut = [FIRST_LINE, SECOND_LINE, SQL].concat();
-    let utf_16 = format!("\u{feff}{cut}");
-    let utf_16 = utf_16.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for file in [cut.into_bytes(), utf_16] {
-        world.upload(&file).await;
-        let ended = world.ingest(&file).await;
-        let error = ended["error"].as_str().unwrap_or_default();
-        assert!(error.contains("the export is cut off: line 2"), "{ended}");
-    }
-    assert!(world.scripts().is_empty());
-
-    let long = "INSERT INTO t VALUES ('a;b');\n".repeat(3000);
-    for (file, is_suspect) in [
-        (format!("{SQL}\nDELETE FROM t"), true),
-        (format!("{long}DELETE FROM t"), true),
-        (long, false),
-    ] {
-        world.node.script_files([Reply::Answer(ran(3))]);
-        world.upload(file.as_bytes()).await;
-        let ended = world.ingest(file.as_bytes()).await;
-        assert_eq!(ended["status"], json!("complete"), "{ended}");
-        let messages = ended["messages"].to_string();
-        assert_eq!(messages.contains("no semicolon"), is_suspect, "{messages}");
-    }
-}

@@ -74,11 +74,8 @@ async fn file_that_is_no_sql_is_named_as_what_it_is() {
             "a SQLite database, not SQL: import it with `tidemark import FILE`",
         ),
         (b"\x1f\x8b\x08\0", "compressed with gzip: unpack it first"),
-        (odd, "not UTF-16, as its mark says: it has 5 bytes"),
-        (
-            half,
-            "not UTF-16, as its mark says: line 2 has half a character, 0xd800",
-        ),
+        (odd, "line 1 is not UTF-16"),
+        (half, "line 2 is not UTF-16"),
     ] {
         let world = World::leading().await;
         world.upload(file).await;
