@@ -123,7 +123,6 @@ spec:
             - {name: TIDEMARK_LISTEN, value: "0.0.0.0:8787"}
             - {name: TIDEMARK_DATA, value: /data/tidemark}
             - {name: TIDEMARK_LOG_FORMAT, value: json}
-            - {name: TIDEMARK_DATABASE_READS, value: fresh}
             # A pod is told to stop before all machines have heard that the Service has it no more: until then it serves.
             - {name: TIDEMARK_STOP_DELAY, value: 5s}
             - {name: TIDEMARK_TOKEN_FILE, value: /secrets/token}

@@ -134,7 +134,7 @@ impl PrimaryConfig {
             databases: DatabaseConfig::default(),
             persist_every_bytes: PERSIST_EVERY_BYTES,
             database_bytes_max: None,
-            database_reads: Reads::Session,
+            database_reads: Reads::Fresh,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             log_entries_kept: LOG_ENTRIES_KEPT,
             log_bytes_kept: LOG_BYTES_KEPT,

@@ -240,7 +240,7 @@ impl DatabaseInfo {
             replicated: entry.replicated,
             size_limit: entry.size_limit,
             restrictions: entry.attributes.restrictions,
-            reads: entry.attributes.reads,
+            reads: entry.attributes.reads.and_then(Reads::unless_default),
             file_size: PAGE_SIZE as u64,
             used_size: None,
             default_size_limit: None,

@@ -9,10 +9,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Reads {
-    /// The node that receives the read may answer it, and may miss writes that were sent to other nodes.
+    /// The node that receives the read may answer it, and may miss writes that were sent to other nodes. A database that stores no
+    /// setting has this one.
     #[default]
     Session,
-    /// The leader answers the read, which sees every acknowledged write.
+    /// The leader answers the read, which sees every acknowledged write. New databases get this one.
     Fresh,
     /// The read sees every acknowledged write, and a replica may answer it. Writes wait for the replicas that do.
     Global,
@@ -28,7 +29,7 @@ impl Reads {
         }
     }
 
-    /// Returns `None` for `session`, which the catalogue and a database's description leave out.
+    /// Returns `None` for `session`, which a database's description leaves out.
     pub fn unless_default(self) -> Option<Self> {
         (self != Self::Session).then_some(self)
     }

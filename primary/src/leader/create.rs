@@ -26,8 +26,7 @@ use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo, Outcome};
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, Reads, RequestId, Seq,
-    Statement,
+    CatalogueEntry, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, RequestId, Seq, Statement,
 };
 use tokio::sync::RwLockReadGuard;
 
@@ -117,13 +116,9 @@ impl<'a> Leader<'a> {
     /// Creates an empty database.
     pub(crate) async fn create(
         &self,
-        mut create: CreateDatabase,
+        create: CreateDatabase,
         request: Option<RequestId>,
     ) -> Result<DatabaseInfo, Failure> {
-        create
-            .attributes
-            .reads
-            .get_or_insert(self.config.database_reads);
         let name = create.name.clone();
         if let Some(_alone) = self.cluster.alone().await {
             return self
@@ -182,7 +177,7 @@ impl<'a> Leader<'a> {
             replicated: create.replicated,
             size_limit: create.size_limit,
             attributes: Attributes {
-                reads: create.attributes.reads.and_then(Reads::unless_default),
+                reads: create.attributes.reads.or(Some(self.config.database_reads)),
                 ..create.attributes
             }
             .into(),

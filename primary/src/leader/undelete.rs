@@ -8,7 +8,7 @@ use tidemark_catalogue::settings::{FORMER, FormerIdentity, ORIGIN, remove_settin
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{Call, DatabaseId, Failure, RequestId, Statement};
+use tidemark_protocol::{Call, DatabaseId, Failure, Reads, RequestId, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
@@ -60,7 +60,10 @@ impl Leader<'_> {
         if let Some(created) = self.find_earlier_creation(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let create = with_settings_of(&entry, name, entry.attributes.of_undeleted(uuid));
+        let mut attributes = entry.attributes.of_undeleted(uuid);
+        // It is no new database, so it does not get the default of those.
+        attributes.reads.get_or_insert(Reads::Session);
+        let create = with_settings_of(&entry, name, attributes);
         // Check the region first: a leader outside the jurisdiction may have no history of the database.
         self.config.regions.check(&create, &self.config.region)?;
         let last = self.history.last_state(&entry).await?;

@@ -11,7 +11,6 @@
 //! names                 extra host names for every node's certificate, one per line
 //! backup, backup.key    the URL and the key of the backup, if there is one
 //! encrypt               a marker file: each node gets a data key
-//! fresh-reads           a marker file: each voter gives new databases fresh reads
 //! monitoring/           for Prometheus; without secrets
 //! nodes/HOST/           only the files that this node needs; to be copied to it
 //!     tidemark.toml     the node's address and peers
@@ -52,7 +51,6 @@ const ADMINISTRATOR: &str = "administrator.token";
 const NAMES: &str = "names";
 const BACKUP: &str = "backup";
 const ENCRYPT: &str = "encrypt";
-const FRESH_READS: &str = "fresh-reads";
 pub(super) const MONITORING: &str = "monitoring";
 /// The number of the first cell.
 pub(super) const HOME: &str = "0";
@@ -60,10 +58,6 @@ pub(super) const NODES: &str = "nodes";
 pub(super) const CONFIGURATION: &str = "tidemark.toml";
 const CONFIGURATION_COMMENT: &str = "\
 # Made by `tidemark cluster`. The annotated sample, deploy/tidemark.toml, has all settings.
-";
-const FRESH_READS_SETTING: &str = "\
-# In new databases, a read without a bookmark sees every acknowledged write. It takes a round trip to the leader, and fails without one.
-database-reads = \"fresh\"
 ";
 /// Where a node keeps its databases, unless it is started with another directory.
 const DATA: &str = "/var/lib/tidemark";
@@ -155,8 +149,6 @@ impl Folder {
             backup: backup.map(str::to_owned),
         };
         folder.write_shared_files()?;
-        let text = "While this file is here, each new voter gives new databases fresh reads.\n";
-        private_file::create(&folder.path.join(FRESH_READS), text)?;
         if encrypts {
             let text = "While this file is here, each new node gets a data key.\n";
             private_file::create(&folder.path.join(ENCRYPT), text)?;
@@ -265,10 +257,6 @@ impl Folder {
         let is_of_new_cell = matches!(node.peers, Peers::Voters { home: Some(_), .. });
         if let Some(url) = backup.filter(|_| !is_of_new_cell) {
             configuration += &toml::to_string(&BTreeMap::from([("backup", url)]))?;
-        }
-        // A cluster that an earlier version created keeps `session`, so that its voters agree.
-        if !is_replica && self.path.join(FRESH_READS).try_exists()? {
-            configuration += FRESH_READS_SETTING;
         }
         private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
         rename_into_place(staging, &nodes.join(site.name()))

@@ -75,9 +75,13 @@ pub(crate) struct Destination {
     #[arg(long)]
     force: bool,
 
-    /// Fail if no leader can be reached [default: export the node's own copy then, with a warning]
+    /// Fail if no leader can be reached, even if the database has session reads
     #[arg(long)]
     newest: bool,
+
+    /// Export the node's own copy if no leader can be reached, although it may lack writes [default: only with session reads]
+    #[arg(long, conflicts_with_all = ["newest", "at"])]
+    allow_stale: bool,
 }
 
 impl Destination {
@@ -196,8 +200,10 @@ pub(crate) async fn export_to(args: Destination, endpoint: &Endpoint) -> anyhow:
         )
     } else if args.newest {
         ExportState::Newest
-    } else {
+    } else if args.allow_stale {
         ExportState::Any
+    } else {
+        usual_state(endpoint).await
     };
     fetch(endpoint, &options, wanted, &sql).await?;
     let (database, is_file) = (endpoint.database.clone(), file.is_some());
@@ -234,8 +240,16 @@ pub(crate) async fn dump(
         tables: table.into_iter().collect(),
         ..DumpOptions::default()
     };
-    fetch(endpoint, &options, ExportState::Any, file.path()).await?;
+    fetch(endpoint, &options, usual_state(endpoint).await, file.path()).await?;
     Ok(file)
+}
+
+/// Returns the state that the database's setting `reads` asks for. The export itself reports a database that cannot be described.
+async fn usual_state(endpoint: &Endpoint) -> ExportState {
+    match endpoint.client.describe_database(&endpoint.database).await {
+        Ok(info) if info.reads.is_none() => ExportState::Any,
+        Ok(_) | Err(_) => ExportState::Newest,
+    }
 }
 
 /// Writes the SQL into a file, and warns if it may not be the newest state.

@@ -28,7 +28,8 @@ use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
 use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::{
-    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
+    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, Reads, RequestId,
+    headers,
 };
 use tidemark_router::forwarder::Outgoing;
 use tidemark_router::trace;
@@ -153,14 +154,19 @@ impl Routable for Get<'_> {
         let queries = gateway.queries.as_ref();
         let queries =
             queries.ok_or_else(|| unavailable("this node does not answer queries by GET"))?;
+        let (read, freshness) =
+            match self.query.is_plain_read && gateway.names.reads(database) != Reads::Session {
+                true => self.fresh_contract(),
+                false => (options.read, options.freshness),
+            };
         let read = Read {
             database,
             statement: self.query.statement.clone(),
             precondition: None,
             tables: caller.tables(database),
             form: options.form,
-            read: options.read,
-            freshness: options.freshness,
+            read,
+            freshness,
             on_miss: options.on_miss,
             unless: self.query.unless,
             deadline: options.remaining()?,
@@ -200,6 +206,18 @@ impl Routable for Get<'_> {
 }
 
 impl Get<'_> {
+    /// Returns how fresh a read without a bookmark must be, unless the database has `session` reads. A token that lets caches keep an
+    /// answer lets a replica's copy be as old.
+    fn fresh_contract(&self) -> (ReadContract, Freshness) {
+        match self.credential.query().map(|(claim, _)| claim.max_age) {
+            None | Some(0) => (ReadContract::Primary, Freshness::Any),
+            Some(seconds) => (
+                ReadContract::FirstUnconstrained,
+                Freshness::MaxStaleness(Duration::from_secs(seconds)),
+            ),
+        }
+    }
+
     /// Runs a long poll. The token may be revoked while it waits, and the node may stop.
     async fn poll(mut self) -> Result<Response, Failure> {
         let (gateway, query) = (self.gateway, self.query);

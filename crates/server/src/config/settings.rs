@@ -354,11 +354,11 @@ settings! {
     #[arg(long, env = "TIDEMARK_DATABASE_SIZE", value_name = "SIZE")]
     database_size: Size => database_bytes: Option<u64> = None, number in 64 << 10..=u64::MAX;
 
-    /// What reads without a bookmark see in a new database [default: session]
+    /// What reads without a bookmark see in a new database [default: fresh]
     ///
-    /// With 'fresh' (at the leader) or 'global' (at replicas too) they see every acknowledged write. Give all voters the same value.
+    /// With 'fresh' (at the leader) or 'global' (at replicas too) they see every acknowledged write. With 'session' they may miss some. Give all voters the same value.
     #[arg(long, env = "TIDEMARK_DATABASE_READS", value_name = "READS", hide_short_help = true)]
-    database_reads: Reads => database_reads: Reads = Reads::Session;
+    database_reads: Reads => database_reads: Reads = Reads::Fresh;
 
     /// Growth of the log between checkpoints [default: 256MiB]
     #[arg(long, env = "TIDEMARK_CHECKPOINT_EVERY", value_name = "SIZE")]

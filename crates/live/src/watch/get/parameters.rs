@@ -53,6 +53,8 @@ pub(super) struct Query {
     pub(super) unless: Option<ETag>,
     /// The token is in the URL, and no header affects the response.
     pub(super) is_all_in_url: bool,
+    /// The request names no bookmark and no freshness, so the database's setting `reads` decides.
+    pub(super) is_plain_read: bool,
 }
 
 impl<'u> Parameters<'u> {
@@ -91,7 +93,13 @@ impl<'u> Parameters<'u> {
             return Err(Failure::too_large(text));
         }
         self.first_error.take().map_or(Ok(()), Err)?;
-        let options = self.options(head, limits)?;
+        let mut options = self.options(head, limits)?;
+        let after = parse_param("after", &self.after);
+        let after = after.map_err(|it| Failure::new(FailureKind::BadBookmark, it.message))?;
+        let is_plain_read = options.read == ReadContract::Primary
+            && options.freshness == Freshness::Any
+            && after.is_none();
+        options.read = contract(options.read, after)?;
         let unless = parse_param("unless", &self.unless)?;
         if unless.is_some() && matches!(options.freshness, Freshness::At(_)) {
             return Err(invalid_property(
@@ -111,6 +119,7 @@ impl<'u> Parameters<'u> {
             statement: Statement { sql, params },
             options,
             unless,
+            is_plain_read,
             is_all_in_url: self.token.is_some() && !has_private_header(head),
         })
     }
@@ -134,9 +143,6 @@ impl<'u> Parameters<'u> {
             }
             options.freshness = Freshness::At(at);
         }
-        let after = parse_param("after", &self.after);
-        let after = after.map_err(|it| Failure::new(FailureKind::BadBookmark, it.message))?;
-        options.read = contract(options.read, after)?;
         Ok(options)
     }
 }
@@ -153,7 +159,7 @@ pub(crate) fn contract(
     after: Option<Bookmark>,
 ) -> Result<ReadContract, Failure> {
     Ok(match (session, after.map(ReadContract::Bookmark)) {
-        // Unlike a POST, a GET without a session is answered by the receiving node.
+        // Under `session` reads, the receiving node answers a GET without a session.
         (ReadContract::Primary, None) => ReadContract::FirstUnconstrained,
         (session, None) => session,
         (ReadContract::Primary | ReadContract::FirstUnconstrained, Some(after)) => after,
