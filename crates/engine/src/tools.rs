@@ -1,5 +1,6 @@
 //! Database tools: exports, index advice, and integrity checks.
 
+mod client_schema;
 pub(crate) mod export;
 pub(crate) mod index_advice;
 pub(crate) mod inspect;

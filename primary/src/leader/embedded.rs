@@ -5,7 +5,8 @@
 //! 2. One request per database at a time brings the [`PageLog`] to the newest state. The changed pages are found in the feed of
 //!    recent transactions, or in the history. If neither has them, new generations begin and clients get all pages.
 //! 3. The catalogue records generations before they are sent to a client.
-//! 4. The pages are read from a snapshot of that state, while other requests continue.
+//! 4. The pages are read from a snapshot of that state, while other requests continue. None is sent if the client
+//!    could not load that state's schema, so it keeps the state that it has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -113,10 +114,17 @@ impl Leader<'_> {
         let write = move || {
             // This keeps the files open.
             let _source = Arc::clone(handle.database());
-            write(snapshot, &reply, Arc::clone(&handle).while_open(output))
+            let unreadable = snapshot.unreadable_in_clients();
+            if let Some(cause) = unreadable.map_err(|error| Failure::internal(error.to_string()))? {
+                return Err(Failure::bad_request(format!(
+                    "the embedded replica was not synced, because {cause}, and libSQL's clients could then read no table: \
+                     drop or change that definition. If this sync followed a write, that write has taken effect"
+                )));
+            }
+            let written = write(snapshot, &reply, Arc::clone(&handle).while_open(output));
+            written.map_err(|error| storage_failure(&error, uuid))
         };
-        let written = self.context.on_sql_thread(write).await?;
-        if written.map_err(|error| storage_failure(&error, uuid))? {
+        if self.context.on_sql_thread(write).await?? {
             Ok(PullResult::Written)
         } else {
             let text = "the copy was broken off; begin again";

@@ -234,3 +234,35 @@ fn explain_at_a_reader_follows_new_and_dropped_indexes() {
         assert_eq!(rows.statements[0].rows[0][3], Value::Text(plan.into()));
     }
 }
+
+#[test]
+fn no_index_is_suggested_that_an_embedded_replica_cannot_load() {
+    check("SELECT * FROM customers WHERE Reverse(name) = ?", &[]);
+    check("SELECT * FROM orders WHERE floor(total) = ?", &[]);
+}
+
+#[test]
+fn a_definition_that_an_embedded_replica_cannot_load_is_named() {
+    let trigger = |message| {
+        format!("CREATE TRIGGER g AFTER INSERT ON log BEGIN SELECT raise(ABORT, {message}); END")
+    };
+    #[rustfmt::skip]
+    let cases = [
+        ("CREATE INDEX i ON log(a, 1 + \"sqrt\"(b))", Some("the index i calls \"sqrt\"()")),
+        ("CREATE INDEX i ON log(a) WHERE sign(b)", Some("the index i calls sign()")),
+        ("CREATE TABLE t(a DECIMAL(5, 2), b AS (max(a, floor(a))))", Some("the table t calls floor() in its generated column b")),
+        ("CREATE TABLE t(a CHECK (log(2, a)))", Some("the table t calls log() with two arguments in a CHECK")),
+        ("CREATE VIEW v AS SELECT 1_000", Some("the view v has an underscore in the number 1_000")),
+        (&trigger("'no ' || new.a"), Some("the trigger g computes the message of RAISE()")),
+        (&trigger("'1_000'"), None),
+        ("CREATE INDEX i ON log(pow(a, 2), text_reverse(b))", None),
+        ("CREATE TABLE t(a AS (1), b DEFAULT (pi()) CHECK (log(max(a, b))), FOREIGN KEY (a, b) REFERENCES log(a, b))", None),
+        ("CREATE VIEW v(a) AS SELECT (floor(a)) FROM log", None),
+    ];
+    for (sql, expected) in cases {
+        let mut node = Node::new();
+        node.commit(&format!("CREATE TABLE log(a, b, UNIQUE (a, b)); {sql}"));
+        let found = node.database.snapshot().unwrap().unreadable_in_clients();
+        assert_eq!(found.unwrap().as_deref(), expected, "{sql}");
+    }
+}

@@ -95,6 +95,31 @@ const does = {
     assert.equal(await count(replica), before + 3);
     socket.close();
   },
+  // Definitions that would make every table unreadable here. The client's own list says which functions those are.
+  async unloadable() {
+    const local = createClient({ url: ":memory:" });
+    const names = async (client, condition) => {
+      const { rows } = await client.execute(`SELECT name, narg FROM pragma_function_list WHERE type = 's' AND ${condition}`);
+      return new Set(rows.map(({ name, narg }) => `${name}(${Array(Math.max(narg, 0)).fill("id")})`));
+    };
+    const volatile = await names(local, "NOT builtin AND NOT flags & 2048");
+    const calls = volatile.intersection(await names(remote, "flags & 2048"));
+    assert.ok(calls.has("reverse(id)") && calls.has("sqrt(id)"));
+    await replica.sync();
+    const before = await count(replica);
+    for (const call of calls) {
+      await remote.execute(`CREATE INDEX bad ON t (id + ${call})`);
+      await assert.rejects(replica.sync(), new RegExp(`the index bad calls ${call.split("(")[0]}\\(`));
+      assert.equal(await count(replica), before);
+      await remote.execute("DROP INDEX bad");
+    }
+    await remote.execute("ALTER TABLE t ADD root AS (sqrt(id))");
+    await assert.rejects(async () => open("first").sync(), /the table t calls sqrt\(\) in its generated column root/);
+    await remote.execute("ALTER TABLE t DROP root");
+    await open("first").sync();
+    await same("first", "first");
+    await replica.sync();
+  },
   async shrink() {
     await remote.execute("DELETE FROM t WHERE id > 10");
     await replica.sync();

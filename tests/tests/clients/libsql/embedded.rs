@@ -96,6 +96,15 @@ pub(crate) async fn follows_writes_restores_and_restarts(replica: &Replica) {
     replica.does(&cell.voters[0], &["nothing", "write"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_replica_keeps_its_state_while_it_could_not_load_the_schema() {
+    if let Some(replica) = Replica::of_typescript().await {
+        let cell = Cell::start(node_program()).await;
+        fill(&cell.voters[cell.leader().await]).await;
+        replica.does(&cell.replicas[0], &["unloadable"]).await;
+    }
+}
+
 /// Syncs across a failover, through a replica in another region that forwards what it cannot serve.
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_the_next_leader_from_any_node() {

@@ -5,6 +5,7 @@ use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
 
 use super::schema_copy::SchemaCopy;
 use crate::sql::RunError;
+use crate::tools::client_schema::clients_can_index;
 
 /// Bounds the indexes that the planner is offered at once.
 const CANDIDATES_MAX: usize = 512;
@@ -181,6 +182,7 @@ fn keys_at(words: &[Token<'_>], columns: &[String]) -> Vec<String> {
     if let [function, open, argument, close, ..] = words
         && function.kind == TokenKind::Word
         && open.is("(")
+        && clients_can_index(function.text)
         && close.is(")")
         && let Some(column) = column(argument, columns)
     {
