@@ -432,12 +432,15 @@ impl Owner {
         // The script makes these tables without the check of each table's rights.
         let rights = sink.tables().map_or(rights, |_| Rights::NONE);
         script.create_sequence_table(self.sql.connection(), rights)?;
+        let is_export = script.export().is_some();
+        self.sql.connection().set_copies_rows(is_export);
         let ran = self.run_time_sliced(script.texts(), options, sink);
         let ran = ran.and_then(|ran| {
             script.create_virtual_tables(self.sql.connection(), rights, control)?;
             script.check_stored_results(self.sql.connection(), control)?;
             Ok(ran)
         });
+        self.sql.connection().set_copies_rows(false);
         let RunOutcome {
             count,
             last_write,

@@ -79,6 +79,13 @@ unsafe extern "C" {
     /// results. `patches/stored-function-results.patch` defines it, and lists the functions that may ask.
     pub fn tidemark_keeps_old_results(context: *mut sqlite3_context) -> std::ffi::c_int;
 
+    /// Returns what the running operation's result is for: 1 for an index, a generated column or a
+    /// `CHECK` of a new row, 2 for those of an existing row, and otherwise 0.
+    pub safe fn tidemark_result_use() -> std::ffi::c_int;
+
+    /// With 1, `tidemark_result_use` takes the connection's new rows for existing ones.
+    pub fn tidemark_set_copies_rows(connection: *mut sqlite3, copies_rows: std::ffi::c_int);
+
     /// With 1, new indexes, generated columns and `CHECK`s of this connection store the results of earlier releases.
     pub fn tidemark_set_older_writers(connection: *mut sqlite3, has_some: std::ffi::c_int);
 

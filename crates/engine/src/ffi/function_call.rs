@@ -97,6 +97,26 @@ pub(super) enum Class {
     Blob,
 }
 
+/// What the result of a call is for. `doubled-number.patch` explains why that matters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ResultUse {
+    Plain,
+    /// An index, a generated column or a `CHECK` of a row that is being written.
+    NewRow,
+    /// The same of a row that an earlier release may have written.
+    ExistingRow,
+}
+
+impl ResultUse {
+    pub(super) fn of_running_call() -> Self {
+        match c::tidemark_result_use() {
+            1 => Self::NewRow,
+            2 => Self::ExistingRow,
+            _ => Self::Plain,
+        }
+    }
+}
+
 pub(super) struct Call<'c> {
     context: *mut c::sqlite3_context,
     values: &'c [*mut c::sqlite3_value],

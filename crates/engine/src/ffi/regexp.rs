@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::Value;
 
-use super::function_call::{Call, Class, Failure, Function, Outcome};
+use super::function_call::{Call, Class, Failure, Function, Outcome, ResultUse};
 use crate::sql::regexp::pattern::{Pattern, Patterns};
 use crate::sql::regexp::replacement::Replacement;
 
@@ -62,9 +62,16 @@ fn capture(call: &Call<'_>, group: Class) -> Result<Outcome, Failure> {
     Ok(Outcome::Value(Value::Text(found.to_owned())))
 }
 
-/// Replaces every match. As in sqld, the value stays as it is if the replacement is NULL or cannot be applied.
+/// Replaces every match. Where sqld gives up and returns the text, only an existing row does so here.
 fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
     const UNCHANGED: Outcome = Outcome::Argument(0);
+    let result_use = ResultUse::of_running_call();
+    let give_up = |reason: &str| match result_use {
+        ResultUse::ExistingRow => Ok(UNCHANGED),
+        ResultUse::Plain | ResultUse::NewRow => {
+            Err(Failure::Message(format!("regexp_replace failed: {reason}")))
+        }
+    };
     let Some(text) = call.text(0)? else {
         return Ok(NULL);
     };
@@ -72,9 +79,9 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
     let (Ok(text), Some(Ok(replacement))) =
         (str::from_utf8(text), call.text(2)?.map(str::from_utf8))
     else {
-        return Ok(UNCHANGED);
+        return give_up("the replacement is NULL, or an argument is not UTF-8");
     };
-    let replacement = Replacement::new(replacement, call.value_bytes_max());
+    let replacement = Replacement::new(replacement, &pattern, call.value_bytes_max());
     let mut output = String::new();
     // The end of the last match, and where the next search begins.
     let (mut copied, mut from) = (None, 0);
@@ -83,11 +90,13 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
         && let Some(found) = groups.get(0)
     {
         let Some(between) = text.get(copied.unwrap_or(0)..found.start()) else {
-            return Ok(UNCHANGED); // `\K` in a lookbehind can make matches overlap
+            return give_up(r"\K in a lookbehind makes two matches overlap");
         };
         output.push_str(between);
-        if !replacement.append(&groups, &mut output)? {
-            return Ok(UNCHANGED);
+        if let Some(reason) =
+            replacement.append(&groups, result_use != ResultUse::Plain, &mut output)?
+        {
+            return give_up(reason);
         }
         copied = Some(found.end());
         from = found.end();

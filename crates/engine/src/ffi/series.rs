@@ -1,8 +1,6 @@
-//! The table-valued function `generate_series(start, stop, step)`, as SQLean has it.
-//!
-//! A negative step gives the same values as the positive one, in descending order. No callback here can panic.
+//! The table-valued function `generate_series(start, stop, step)`. No callback here can panic.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{mem, ptr, slice};
 
 use tidemark_libsql as c;
@@ -75,6 +73,16 @@ unsafe extern "C" fn x_disconnect(table: *mut c::sqlite3_vtab) -> c_int {
     c::SQLITE_OK
 }
 
+/// Gives an open table this error. SQLite frees the message.
+unsafe fn fail(table: *mut c::sqlite3_vtab, reason: &CStr) -> c_int {
+    // SAFETY: the caller vouches for the table, whose earlier message is null or SQLite's memory.
+    unsafe {
+        c::sqlite3_free((*table).zErrMsg.cast());
+        (*table).zErrMsg = c::sqlite3_mprintf(c"generate_series() %s".as_ptr(), reason.as_ptr());
+    }
+    c::SQLITE_ERROR
+}
+
 /// Asks for the arguments that the query names. The number of the plan has a bit for each.
 unsafe extern "C" fn x_best_index(
     table: *mut c::sqlite3_vtab,
@@ -104,11 +112,7 @@ unsafe extern "C" fn x_best_index(
                 }
                 (Some(_), None) => return c::SQLITE_CONSTRAINT,
                 (None, None) if column == 1 => {
-                    c::sqlite3_free((*table).zErrMsg.cast());
-                    (*table).zErrMsg = c::sqlite3_mprintf(
-                        c"generate_series() needs its first argument, the start".as_ptr(),
-                    );
-                    return c::SQLITE_ERROR;
+                    return fail(table, c"needs its first argument, the start");
                 }
                 (None, None) => {}
             }
@@ -155,20 +159,26 @@ unsafe extern "C" fn x_filter(
             .iter_mut()
             .enumerate()
             .filter(|it| plan & (1 << it.0) != 0);
+        (cursor.at, cursor.count) = (0, 0);
         for ((_, argument), value) in named.zip(values) {
+            match c::sqlite3_value_numeric_type(*value) {
+                c::SQLITE_NULL => return c::SQLITE_OK,
+                c::SQLITE_INTEGER => {}
+                c::SQLITE_FLOAT if c::sqlite3_value_double(*value).fract() == 0.0 => {}
+                _ => return fail(cursor.base.pVtab, c"takes only whole numbers"),
+            }
             *argument = c::sqlite3_value_int64(*value);
         }
         let [start, stop, step] = cursor.arguments.map(i128::from);
-        let is_empty = stop < start
-            || values
-                .iter()
-                .any(|it| c::sqlite3_value_type(*it) == c::SQLITE_NULL);
-        cursor.at = 0;
-        cursor.count = if is_empty {
-            0
-        } else {
-            (stop - start) / step.abs().max(1) + 1
-        };
+        // For such a negative step, SQLite gives no rows, and SQLean all of them in reverse.
+        if step == 0 || (step < 0 && start < stop) {
+            let reason =
+                c"needs a step above 0, or one below 0 and a start that is not below the stop";
+            return fail(cursor.base.pVtab, reason);
+        }
+        if step < 0 || start <= stop {
+            cursor.count = (stop - start) / step + 1;
+        }
     }
     c::SQLITE_OK
 }
@@ -193,15 +203,10 @@ unsafe extern "C" fn x_column(
     // SAFETY: the cursor is from `x_open`.
     let cursor = unsafe { &*cursor.cast::<Cursor>() };
     let [start, _, step] = cursor.arguments.map(i128::from);
-    let steps = if step < 0 {
-        cursor.count - 1 - cursor.at
-    } else {
-        cursor.at
-    };
     let argument = usize::try_from(column - 1)
         .ok()
         .and_then(|it| cursor.arguments.get(it).copied());
-    let value = argument.or(i64::try_from(start + steps * step.abs().max(1)).ok());
+    let value = argument.or(i64::try_from(start + cursor.at * step).ok());
     // SAFETY: the context lives during the call.
     unsafe { c::sqlite3_result_int64(context, value.unwrap_or(0)) };
     c::SQLITE_OK

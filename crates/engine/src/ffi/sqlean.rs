@@ -1,6 +1,6 @@
 //! The functions that Turso loads from SQLean 0.24.1, unless SQLite has one of that name. `docs/reference/functions.md` lists them.
 //!
-//! Indexes and generated columns store the results of the deterministic ones, so those results must never change.
+//! Indexes and generated columns store the results of the deterministic ones, so a result changes only through [`corrected`].
 //!
 //! Each call reserves its memory before it allocates. Its time is linear in the bytes of its arguments and its result, or it refuses
 //! long ones, and the deadline is checked after it.
@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 
 use tidemark_protocol::Value;
 
-use super::function_call::{Call, Class, Failure, Function, Outcome};
+use super::function_call::{Call, Class, Failure, Function, Outcome, ResultUse};
 
 pub(super) static SETS: [&[Function]; 7] = [
     distances::FUNCTIONS,
@@ -58,6 +58,18 @@ fn on_texts<'c, const N: usize>(
         *text = found;
     }
     work(texts)
+}
+
+/// Returns the `right` result. If that is not SQLean's, an existing row keeps SQLean's, and a new row
+/// is refused. `case` names the calls for which they differ.
+fn corrected<T: PartialEq>(right: T, of_sqlean: T, case: &str) -> Result<T, Failure> {
+    match ResultUse::of_running_call() {
+        ResultUse::NewRow if right != of_sqlean => Err(failure(format!(
+            "an index, a generated column or a CHECK cannot compute {case}"
+        ))),
+        ResultUse::Plain | ResultUse::NewRow => Ok(right),
+        ResultUse::ExistingRow => Ok(of_sqlean),
+    }
 }
 
 /// Returns the characters of a text. Each is a byte with the continuation bytes after it, so no text is refused or altered.

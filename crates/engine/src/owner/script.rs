@@ -202,17 +202,19 @@ impl<'s> Script<'s> {
         made
     }
 
+    /// Returns the text of an import that is one of our exports.
+    pub(super) fn export(&self) -> Option<&str> {
+        let mut texts = self.texts().map(|text| text.sql);
+        texts.find(|sql| self.rules == Rules::Script && stored_results::is_export(sql))
+    }
+
     /// Checks that a dump's data fits this database's results of SQL functions. Call this once the virtual tables exist.
     pub(super) fn check_stored_results(
         &self,
         connection: &Connection,
         control: &Control,
     ) -> Result<(), RunError> {
-        if self.rules != Rules::Script {
-            return Ok(());
-        }
-        let mut texts = self.texts().map(|text| text.sql);
-        let export = texts.find(|sql| stored_results::is_export(sql));
+        let export = self.export();
         if export.is_none() && self.tables.is_empty() {
             return Ok(());
         }

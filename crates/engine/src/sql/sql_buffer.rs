@@ -1,11 +1,10 @@
 //! Passes long SQL text to SQLite through a NUL-terminated sliding window, to avoid copying all of it.
 //!
 //! An imported file may have 100 MB, but SQLite compiles only one statement at a time. The window starts small, and grows if a
-//! statement does not fit. The copied text is also patched to work around SQLite's flaws: Unicode spaces become ASCII spaces, numbers
-//! that it would misparse are rewritten, and statements that nest too deeply are turned into errors.
+//! statement does not fit. The copied text is also patched to work around SQLite's flaws: Unicode spaces become ASCII spaces, and
+//! statements that nest too deeply are turned into errors.
 
 mod binary_input;
-mod misread_numbers;
 mod nesting;
 mod spaces;
 
@@ -37,8 +36,6 @@ pub(crate) fn refusal_in(message: &str) -> Option<&str> {
 #[derive(Debug)]
 pub(crate) struct SqlBuffer<'t> {
     text: &'t str,
-    /// Whether the text may contain a number that SQLite parses incorrectly.
-    has_misread: bool,
     /// How many bytes from a statement's start the window covers at least.
     window_len: usize,
     /// The statement length limit plus one, since SQLite needs the extra byte to find a statement too long.
@@ -55,7 +52,6 @@ impl<'t> SqlBuffer<'t> {
         let window_max = statement_bytes_max.saturating_add(1);
         Self {
             text,
-            has_misread: text.contains(misread_numbers::MARK),
             window_len: window_max.min(FIRST_BYTES),
             window_max,
             part: CString::default(),
@@ -84,9 +80,6 @@ impl<'t> SqlBuffer<'t> {
             part.extend_from_slice(&self.text.as_bytes()[start..end]);
             to_spaces(&mut part);
             nesting::refuse(&mut part);
-            if self.has_misread {
-                misread_numbers::rewrite(&mut part);
-            }
             (self.part, self.end) = match CString::new(part) {
                 Ok(part) => (part, end),
                 Err(zero) => {

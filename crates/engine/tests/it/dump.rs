@@ -40,7 +40,7 @@ pub(crate) fn export(node: &Node) -> String {
 }
 
 /// Wraps `statements` in an export's header and trailer lines.
-fn framed(statements: &str) -> String {
+pub(crate) fn framed(statements: &str) -> String {
     use tidemark_protocol::dump::{FIRST_LINE, LAST_LINE, SECOND_LINE};
 
     [FIRST_LINE, SECOND_LINE, statements, LAST_LINE].concat()

@@ -89,8 +89,10 @@ fn regexp_replace_replaces_every_match() {
         ("regexp_replace('baaé', 'a*', '-')", "'-b--é-'"),
         ("regexp_replace(12, 'x', 'y')", "12"),
         ("regexp_replace(12, '1', '')", "'2'"),
-        ("regexp_replace('ab', 'a', NULL)", "'ab'"),
-        ("regexp_replace('ab', 'a', '$3')", "'ab'"),
+        (
+            "regexp_replace('ab', '(a)|(?<b>b)', '<$1,$b>')",
+            "'<a,><,b>'",
+        ),
         ("regexp_replace(NULL, 'a', 'b')", "NULL"),
     ]);
 }
@@ -100,6 +102,18 @@ fn a_bad_or_costly_pattern_fails_its_statement_and_says_why() {
     let mut node = Node::new();
     for (expression, expected) in [
         ("'a' REGEXP NULL", "missing regexp pattern"),
+        (r"regexp_replace('a b', '(a) (b)', '\2 \1')", "write $1"),
+        ("regexp_replace('ab', 'a', 'US$')", "$$ for a dollar sign"),
+        (
+            "regexp_replace('ab', '(a)', '$2')",
+            "a group that the pattern has",
+        ),
+        (
+            "regexp_replace('ab', '(a)', '$name')",
+            "a group that the pattern has",
+        ),
+        ("regexp_replace('ab', 'a', NULL)", "the replacement is NULL"),
+        ("regexp_replace(x'61ff', 'a', 'b')", "not UTF-8"),
         (
             "'a' REGEXP '(a'",
             "invalid regexp pattern '(a': Opening parenthesis",

@@ -8,6 +8,7 @@ use tidemark_protocol::Value;
 use tidemark_protocol::sql::AGGREGATES;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::dump::{framed, import};
 use crate::support::{Node, Random, Rows, statement, with};
 
 const MANUAL: &str = include_str!("../../../../docs/reference/functions.md");
@@ -77,7 +78,16 @@ fn the_differences_from_sqlean_hold() {
         ("hamming('é', 'e') || osa_distance('éa', 'aé') || jaro_winkler('é', 'é')", Ok("'111.0'")),
         ("osa_distance('abcd', 'abdc') || osa_distance('xyab', 'zba')", Ok("'13'")),
         ("script_code(NULL)", Ok("NULL")),
-        ("(SELECT count(*) FROM generate_series(14, 13, -5))", Ok("0")),
+        ("(SELECT group_concat(value) FROM generate_series(3, 0, -1))", Ok("'3,2,1,0'")),
+        ("(SELECT group_concat(value) FROM generate_series(10.0, '0', -4))", Ok("'10,6,2'")),
+        ("(SELECT count(*) FROM generate_series(14, 13, 5))", Ok("0")),
+        ("(SELECT count(*) FROM generate_series(0, 3, -1))", Err("needs a step")),
+        ("(SELECT count(*) FROM generate_series(0, 3, 0))", Err("needs a step")),
+        ("(SELECT count(*) FROM generate_series(0, 1, 0.25))", Err("whole numbers")),
+        ("(SELECT count(*) FROM generate_series('2025-01-01', '2025-01-09'))", Err("whole numbers")),
+        ("(SELECT quote(stddev(1)) || var_pop('1'))", Ok("'NULL0.0'")),
+        ("(SELECT var_pop(1) WHERE false)", Ok("NULL")),
+        ("(SELECT variance('n/a'))", Err("only numbers")),
         ("phonetic_hash('é')", Err("should be ASCII")),
         ("translit('é')", Err("no such function")),
         ("left('abc', 2.0)", Ok("'ab'")),
@@ -108,13 +118,29 @@ fn the_differences_from_sqlean_hold() {
     }
 }
 
+/// Returns what a generated column of an existing row makes of a call, or else `error`.
+fn as_stored(node: &mut Node, call: &str, params: &[Value]) -> String {
+    let literal = |it: &Value| evaluate(node, "?", vec![it.clone()]).unwrap();
+    let call = (params.iter()).fold(call.to_owned(), |call, it| {
+        call.replacen('?', &literal(it), 1)
+    });
+    if evaluate(node, &call, Vec::new()).is_err() {
+        return "error".to_owned();
+    }
+    let table = format!(
+        "DROP TABLE IF EXISTS t; CREATE TABLE t(x, g AS ({call})); INSERT INTO t(x) VALUES (1);"
+    );
+    import(node, &framed(&table));
+    node.read("SELECT quote(g) FROM t").1.text()
+}
+
 /// Indexes and generated columns store these results. If this fails, keep the former results: do not record new ones.
 #[test]
 fn the_results_never_change() {
     const PIECES: [&str; 16] = [
         "a", "e", "r", "gh", "T", "ck", " ", "7", "é", "мир", "🙂", "=", "YQ", "%41", "AA", "w",
     ];
-    let (node, mut found) = (Node::new(), String::new());
+    let (mut node, mut found) = (Node::new(), String::new());
     for (name, arguments) in scalars() {
         let mut random = Random(1);
         let mut below = |bound: usize| usize::try_from(random.next() % bound as u64).unwrap();
@@ -127,7 +153,11 @@ fn the_results_never_change() {
                 _ if is_number(argument) => Value::Integer(i64::try_from(below(16)).unwrap() - 5),
                 _ => Value::Text((0..below(7)).map(|_| PIECES[below(16)]).collect()),
             });
-            evaluate(&node, &call, params.collect()).unwrap_or_else(|_| "error".to_owned()) + ","
+            let params = Vec::from_iter(params);
+            if ["caverphone", "jaro_winkler", "split_part", "text_split"].contains(&name) {
+                return as_stored(&mut node, &call, &params) + ",";
+            }
+            evaluate(&node, &call, params).unwrap_or_else(|_| "error".to_owned()) + ","
         }));
         found += &format!("{name} {:016x}\n", xxh3_64(results.as_bytes()));
     }
@@ -206,6 +236,7 @@ fn long_arguments_get_an_answer_or_a_refusal_and_leave_no_memory_charged() {
             "list of characters",
             "invalid input",
             "percentile",
+            "only numbers",
         ];
         let answer = evaluate(
             &node,

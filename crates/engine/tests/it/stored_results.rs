@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use tidemark_engine::Options;
 use tidemark_protocol::{Rights, Rules};
 
-use crate::dump::{export, import};
+use crate::dump::{export, framed, import};
 use crate::support::{Node, Rows, soon, stamp, statement};
 
 const VISITS: &str = "CREATE TABLE t(x); INSERT INTO t VALUES ('2024-12-31 23:59:59.9999')";
@@ -434,11 +434,91 @@ fn a_database_stays_marked_when_it_is_restored_to_a_state_without_corrected_resu
     assert!(is_marked(&node));
 }
 
-/// The fault comes from converting 2^64 to an integer, whose result depends on the processor.
-#[cfg(target_arch = "x86_64")]
+/// An expression, a value of `x`, the result of 0.5.0, and the right result unless it is an error.
+#[rustfmt::skip]
+const NOT_STORED_ANEW: &[(&str, &str, &str, Option<&str>)] = &[
+    (r"regexp_replace(x, '(a) (b)', '\2 \1')", "'a b'", "'a b'", None),
+    ("regexp_replace(x, '(a)?b', '<$1>')", "'b'", "'b'", Some("'<>'")),
+    ("split_part(x, ', ', 1)", "'a'", "''", Some("'a'")),
+    ("caverphone(x)", "'Peter'", "'ATA1111111'", Some("'PTA1111111'")),
+    ("jaro_winkler(x, 'z') > 0", "'abcdez'", "1", Some("0")),
+    // The doubling comes from converting 2^64 to an integer, which depends on the processor.
+    #[cfg(target_arch = "x86_64")]
+    ("CAST(x AS REAL) > 2e19", "'1.8446744073709551e19'", "1", Some("0")),
+    #[cfg(target_arch = "x86_64")]
+    ("x ->> '$' > 2e19", "'18446744073709551000'", "1", Some("0")),
+    #[cfg(target_arch = "x86_64")]
+    ("x + ('1.8446744073709551e19' + 0) > 2e19", "1", "1", Some("0")),
+];
+
 #[test]
-fn a_text_just_below_two_to_the_64th_is_still_misread() {
-    let node = Node::new();
-    let (_, rows) = node.read("SELECT CAST('18446744073709551000' AS REAL) > 2e19");
-    assert_eq!(rows.integer(), 1);
+fn a_wrong_result_stays_in_an_existing_row_and_enters_no_new_one() {
+    for (expression, x, old, right) in NOT_STORED_ANEW {
+        let mut node = Node::new();
+        let fill = |table| format!("INSERT INTO {table}(x) VALUES ({x});");
+        let schema = format!(
+            "CREATE TABLE t(x, g AS ({expression})); CREATE TABLE u(x, n TEXT); CREATE INDEX i ON u({expression});
+             CREATE TABLE plain(x);"
+        );
+        import(
+            &mut node,
+            &framed(&[schema, fill("t"), fill("u"), fill("plain")].concat()),
+        );
+        let plain = node.try_read(&[statement(&format!("SELECT quote({expression}) FROM plain"))]);
+        assert_eq!(
+            plain.ok().map(|it| it.1.text()).as_deref(),
+            *right,
+            "{expression}"
+        );
+        for sql in [
+            fill("t"),
+            fill("u"),
+            format!("CREATE INDEX j ON plain({expression})"),
+        ] {
+            let message = node.refused(&sql);
+            assert!(
+                message.contains("generated column") || right.is_none(),
+                "{sql}: {message}"
+            );
+        }
+        node.commit("REINDEX; ALTER TABLE u ALTER COLUMN n TO n INTEGER");
+        node.commit("VACUUM");
+        let mut copy = Node::new();
+        import(&mut copy, &export(&node));
+        for mut node in [node, copy] {
+            assert_eq!(
+                node.read("SELECT quote(g) FROM t").1.text(),
+                *old,
+                "{expression}"
+            );
+            assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
+            node.commit("DELETE FROM t WHERE rowid = 1; DELETE FROM u WHERE rowid = 1");
+            assert_eq!(node.read("PRAGMA integrity_check").1.text(), "ok");
+        }
+    }
+}
+
+#[test]
+fn an_added_column_or_a_full_text_index_gets_no_wrong_result_but_loses_an_old_one() {
+    let text = |row| format!("regexp_replace({row}x, 'dollar', 'US$')");
+    let [plain, new, old] = ["", "new.", "old."].map(text);
+    let mut node = Node::new();
+    let sql = format!(
+        "CREATE TABLE t(x); CREATE VIRTUAL TABLE f USING fts5(x, content='');
+         CREATE TRIGGER feed AFTER INSERT ON t BEGIN INSERT INTO f(rowid, x) VALUES (new.rowid, {new}); END;
+         CREATE TRIGGER forget AFTER DELETE ON t BEGIN INSERT INTO f(f, rowid, x) VALUES ('delete', old.rowid, {old}); END;
+         INSERT INTO t VALUES ('dollar');"
+    );
+    import(&mut node, &framed(&sql));
+    for sql in [
+        "INSERT INTO t VALUES ('dollar')",
+        &format!("ALTER TABLE t ADD g AS ({plain})"),
+    ] {
+        assert!(node.refused(sql).contains("$$ for a dollar sign"), "{sql}");
+    }
+    node.commit("ALTER TABLE t ADD g AS (regexp_replace(x, 'dollar', 'US$$'))");
+    assert_eq!(node.read("SELECT g FROM t").1.text(), "US$");
+    assert_eq!(node.read("SELECT count(*) FROM f('dollar')").1.integer(), 1);
+    node.commit("DELETE FROM t");
+    assert_eq!(node.read("SELECT count(*) FROM f('dollar')").1.integer(), 0);
 }

@@ -87,11 +87,17 @@ def differs(name, arguments):
         return any(second + first in other for first, second in itertools.pairwise(one))
     if name == "script_code":
         return arguments == [None]
-    if name == "generate_series" and len(arguments) == 3:
-        start, stop, step = oracle.execute("SELECT CAST(? AS INT), CAST(? AS INT), CAST(? AS INT)", arguments).fetchone()
-        return step is not None and step < 0 and (None in arguments or stop < start)
+    if name == "generate_series":
+        return any(it in [1.5, b"ab"] for it in arguments) or any(it is not None and int(it) <= 0 for it in arguments[2:])
+    if name.startswith(("var", "stddev")):
+        return "x" in arguments[0] or sum(it is not None for it in arguments[0]) < 2
+    texts = [it.decode() if isinstance(it, bytes) else str(it) for it in arguments]
     if name == "jaro_winkler":
-        return len(str(arguments[0])) == 1 and str(arguments[0]) == str(arguments[1])
+        return len(texts[0]) == 1 and texts[0] == texts[1]
+    if name == "caverphone":
+        return texts[0] != texts[0].lower()
+    if name in ["split_part", "text_split"]:
+        return len(texts[0].encode()) < len(texts[1].encode())
     if name == "decode":
         # Only what `encode` has made is sure to have the right padding, case and size.
         return arguments[0] in [12, 1.5, "3", b"ab"] and arguments[1] in ["base32", "base85"]
@@ -159,6 +165,8 @@ def main():
                 arguments, encoding = [], chance.choice(FORMATS)
                 for kind in shape:
                     arguments.append(argument(kind, arguments, encoding))
+                if name == "jaro_winkler":  # SQLean is right only if the shorter text comes first.
+                    arguments.sort(key=lambda it: len(it if isinstance(it, bytes) else str(it)))
                 if not differs(name, arguments):
                     queries.append(query(name, arguments))
             found = [(*it, answer, theirs(*it)) for it, answer in zip(queries, ours(queries), strict=True)]

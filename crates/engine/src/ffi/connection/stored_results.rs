@@ -22,6 +22,12 @@ impl Connection {
         unsafe { c::tidemark_set_older_writers(self.raw, c_int::from(has_some)) };
     }
 
+    /// While this is on, new rows may hold the wrong results that an earlier release has stored.
+    pub(crate) fn set_copies_rows(&self, is_on: bool) {
+        // SAFETY: the connection is open.
+        unsafe { c::tidemark_set_copies_rows(self.raw, c_int::from(is_on)) };
+    }
+
     /// Returns the groups whose old results the database stores. A transaction must be open.
     pub(crate) fn old_groups(&self) -> u16 {
         // SAFETY: the connection is open.
@@ -48,7 +54,9 @@ impl Connection {
     pub(crate) fn with_same_results<R>(&self, work: impl FnOnce() -> R) -> R {
         // SAFETY: the connection is open.
         let before = self.pin_groups(unsafe { c::tidemark_stored_groups(self.raw) });
+        self.set_copies_rows(true);
         let done = work();
+        self.set_copies_rows(false);
         self.pin_groups(before);
         done
     }

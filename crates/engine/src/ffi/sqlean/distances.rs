@@ -3,8 +3,8 @@
 use tidemark_protocol::Value;
 
 use super::{
-    Answer, Call, Failure, Function, Outcome, character_count, characters, failure, number,
-    on_texts,
+    Answer, Call, Failure, Function, Outcome, character_count, characters, corrected, failure,
+    number, on_texts,
 };
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -67,11 +67,17 @@ fn jaro_winkler(call: &Call<'_>) -> Answer {
         admit(call, one, other)?;
         let [one, other] =
             [one, other].map(|it| Vec::from_iter(String::from_utf8_lossy(it).chars()));
-        let similarity = if one == other {
+        let reach = (one.len().max(other.len()) / 2).saturating_sub(1);
+        let mut similarity = if one == other {
             1.0
         } else {
-            jaro(&one, &other)
+            jaro(&one, &other, reach)
         };
+        // In SQLean, characters match at any distance if the first text is the longer one.
+        if one.len() > other.len() {
+            let case = "jaro_winkler of these texts: put the shorter one first";
+            similarity = corrected(similarity, jaro(&one, &other, one.len()), case)?;
+        }
         let prefix = one
             .iter()
             .zip(&other)
@@ -83,13 +89,7 @@ fn jaro_winkler(call: &Call<'_>) -> Answer {
     })
 }
 
-fn jaro(one: &[char], other: &[char]) -> f64 {
-    // In SQLean, characters match at any distance if the first text is the longer one.
-    let reach = if one.len() > other.len() {
-        one.len()
-    } else {
-        (other.len() / 2).saturating_sub(1)
-    };
+fn jaro(one: &[char], other: &[char], reach: usize) -> f64 {
     let (mut matched, mut is_taken) = (Vec::new(), vec![false; other.len()]);
     for (at, character) in one.iter().enumerate() {
         let mut near = at.saturating_sub(reach)..other.len().min(at + reach + 1);

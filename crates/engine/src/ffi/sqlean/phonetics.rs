@@ -1,6 +1,6 @@
 //! Codes that words share if they sound alike: the refined Soundex, and David Hood's Caverphone 2.0.
 
-use super::{Answer, Call, Failure, Function, Outcome, failure, on_texts};
+use super::{Answer, Call, Failure, Function, Outcome, corrected, failure, on_texts};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::deterministic(c"rsoundex", 1, refined_soundex),
@@ -50,13 +50,15 @@ fn refined_soundex(call: &Call<'_>) -> Answer {
     })
 }
 
-/// As in SQLean, capitals are left out like all that is no letter, and not made small.
 fn caverphone(call: &Call<'_>) -> Answer {
     on_texts(call, |[text]| {
         if text.is_empty() {
             return Ok(Outcome::Text(Vec::new()));
         }
-        let mut code = word(call, text)?.replace(|it: char| !it.is_ascii_lowercase(), "");
+        let letters = |word: &str| word.replace(|it: char| !it.is_ascii_lowercase(), "");
+        let word = word(call, text)?;
+        let case = "caverphone of a text with capitals: write caverphone(lower(x))";
+        let mut code = corrected(letters(&word.to_ascii_lowercase()), letters(word), case)?;
         for (old, new) in CAVERPHONE_RULES
             .split(' ')
             .filter_map(|it| it.split_once('>'))

@@ -3,8 +3,8 @@
 use memchr::memmem::{find, find_iter, rfind};
 
 use super::{
-    Answer, Call, Failure, Function, NULL, Outcome, at_least_zero, character_count, failure,
-    integer, joined, number, on_texts,
+    Answer, Call, Failure, Function, NULL, Outcome, at_least_zero, character_count, corrected,
+    failure, integer, joined, number, on_texts,
 };
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -57,7 +57,6 @@ fn last_index(call: &Call<'_>) -> Answer {
     })
 }
 
-/// As in SQLean, a text that is shorter than the separator has no parts.
 fn split(call: &Call<'_>) -> Answer {
     on_texts(call, |[text, separator]| {
         let index = match integer(call, 2, "part")? {
@@ -69,7 +68,10 @@ fn split(call: &Call<'_>) -> Answer {
         let mut parts =
             ends.map(|end| &text[std::mem::replace(&mut start, end + separator.len())..end]);
         let part = usize::try_from(index).ok().and_then(|it| parts.nth(it));
-        joined(call, part.filter(|_| separator.len() <= text.len()))
+        let part = part.filter(|it| !it.is_empty());
+        let of_sqlean = part.filter(|_| separator.len() <= text.len());
+        let case = "split_part of a text that is shorter than its separator: append the separator to the text";
+        joined(call, corrected(part, of_sqlean, case)?)
     })
 }
 

@@ -61,7 +61,9 @@ struct Collected {
 
 fn add_to_spread(call: &Call<'_>) -> Answer {
     if call.class(0) != Class::Null {
-        let value = call.real(0);
+        let value = numeric(call, 0)?.ok_or_else(|| {
+            failure("a variance or standard deviation takes only numbers and NULL: use CAST, or leave the others out")
+        })?;
         call.with_state(|it: &mut Spread| {
             let distance = value - it.mean;
             it.count += 1.0;
@@ -72,27 +74,25 @@ fn add_to_spread(call: &Call<'_>) -> Answer {
     NULL
 }
 
-/// As in SQLean, fewer than two values give 0.
 fn spread(call: &Call<'_>, lost: f64, of_variance: fn(f64) -> f64) -> Answer {
-    let variance = call.with_state(|it: &mut Spread| {
-        if it.count > 1.0 {
-            it.squares / (it.count - lost)
-        } else {
-            0.0
-        }
-    })?;
-    Ok(Outcome::Value(Value::Real(of_variance(variance))))
+    call.with_state(|it: &mut Spread| match it.count > lost {
+        true => Outcome::Value(Value::Real(of_variance(it.squares / (it.count - lost)))),
+        false => Outcome::Value(Value::Null),
+    })
+}
+
+/// Returns an argument that is a number, or the text of one.
+fn numeric(call: &Call<'_>, index: usize) -> Result<Option<f64>, Failure> {
+    let parse = |text| str::from_utf8(text).ok()?.trim_ascii().parse().ok();
+    Ok(match call.class(index) {
+        Class::Integer(_) | Class::Real => Some(call.real(index)),
+        Class::Text => (call.text(index)?.and_then(parse)).filter(|it: &f64| it.is_finite()),
+        Class::Null | Class::Blob => None,
+    })
 }
 
 fn percent(call: &Call<'_>) -> Result<f64, Failure> {
-    let percent = match call.class(1) {
-        Class::Integer(_) | Class::Real => Some(call.real(1)),
-        Class::Text => {
-            (call.text(1)?).and_then(|it| str::from_utf8(it).ok()?.trim_ascii().parse().ok())
-        }
-        Class::Null | Class::Blob => None,
-    };
-    let percent = percent.filter(|it| (0.0..=100.0).contains(it));
+    let percent = numeric(call, 1)?.filter(|it| (0.0..=100.0).contains(it));
     percent.ok_or_else(|| {
         failure("2nd argument to percentile() should be a number between 0.0 and 100.0")
     })

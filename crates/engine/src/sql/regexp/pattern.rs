@@ -114,6 +114,10 @@ impl Pattern {
         self.for_final_newline != Some(!ends_in_newline)
     }
 
+    pub(crate) fn has_group_named(&self, name: &str) -> bool {
+        self.regex.capture_names().any(|it| it == Some(name))
+    }
+
     pub(crate) fn is_match(&self, text: &str) -> Result<bool, Failure> {
         self.regex
             .is_match(text)

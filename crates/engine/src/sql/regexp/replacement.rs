@@ -11,12 +11,17 @@
 
 use fancy_regex::Captures;
 
+use super::pattern::Pattern;
 use super::syntax::{skip, take};
 use crate::ffi::{Failure, FunctionMemory};
+
+const MALFORMED: &str = r"in the replacement, write $1 or ${name} for a group that the pattern has, $$ for a dollar sign, and \\ for a backslash";
+const UNMATCHED: &str = "in an index, a generated column or a CHECK, each group of the replacement must take part in the match: write (a|) for (a)?";
 
 /// What to put in the place of each match.
 pub(crate) struct Replacement<'r> {
     text: &'r str,
+    pattern: &'r Pattern,
     /// The longest result.
     bytes_max: usize,
     /// Charges the result to the statement's memory.
@@ -37,20 +42,23 @@ enum Case {
 }
 
 impl<'r> Replacement<'r> {
-    pub(crate) fn new(text: &'r str, bytes_max: usize) -> Self {
+    pub(crate) fn new(text: &'r str, pattern: &'r Pattern, bytes_max: usize) -> Self {
         Self {
             text,
+            pattern,
             bytes_max,
             memory: FunctionMemory::default(),
         }
     }
 
-    /// Appends the replacement of one match. Returns false if it is malformed or names a group that did not match.
+    /// Appends the replacement of one match. Returns the reason if that cannot be done. A group that did
+    /// not match is empty, unless the result `is_stored`.
     pub(crate) fn append(
         &self,
         groups: &Captures<'_, str>,
+        is_stored: bool,
         result: &mut String,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Option<&'static str>, Failure> {
         let mut output = Output {
             result,
             case: None,
@@ -59,9 +67,15 @@ impl<'r> Replacement<'r> {
         let mut rest = self.text;
         while let Some(next) = take(&mut rest) {
             let written = match next {
-                '$' if !skip(&mut rest, "$") => {
-                    group(&mut rest, groups)?.map(|text| output.push_str(text))
-                }
+                '$' if !skip(&mut rest, "$") => match group(&mut rest, self.pattern, groups)? {
+                    Group::Matched(text) => {
+                        output.push_str(text);
+                        Some(())
+                    }
+                    Group::Unmatched if is_stored => return Ok(Some(UNMATCHED)),
+                    Group::Unmatched => Some(()),
+                    Group::Unknown => None,
+                },
                 '\\' => output.escape(&mut rest),
                 plain => {
                     output.push(plain);
@@ -69,7 +83,7 @@ impl<'r> Replacement<'r> {
                 }
             };
             if written.is_none() {
-                return Ok(false);
+                return Ok(Some(MALFORMED));
             }
             if output.result.len() > self.bytes_max {
                 return Err(Failure::TooLong);
@@ -78,12 +92,22 @@ impl<'r> Replacement<'r> {
                 return Err(Failure::NoMemory);
             }
         }
-        Ok(true)
+        Ok(None)
     }
 }
 
-/// Reads what follows a dollar sign, and returns the text of that group.
-fn group<'t>(rest: &mut &str, groups: &Captures<'t, str>) -> Result<Option<&'t str>, Failure> {
+enum Group<'t> {
+    Matched(&'t str),
+    Unmatched,
+    Unknown,
+}
+
+/// Reads what follows a dollar sign, and returns that group.
+fn group<'t>(
+    rest: &mut &str,
+    pattern: &Pattern,
+    groups: &Captures<'t, str>,
+) -> Result<Group<'t>, Failure> {
     let has_braces = skip(rest, "{");
     let is_number = rest.starts_with(|first: char| first.is_ascii_digit());
     let belongs =
@@ -96,13 +120,17 @@ fn group<'t>(rest: &mut &str, groups: &Captures<'t, str>) -> Result<Option<&'t s
         )));
     }
     if has_braces && !skip(rest, "}") {
-        return Ok(None);
+        return Ok(Group::Unknown);
     }
-    let found = match name.parse() {
-        Ok(number) => groups.get(number),
-        Err(_) => groups.name(name),
+    let (found, exists) = match name.parse() {
+        Ok(number) => (groups.get(number), number < groups.len()),
+        Err(_) => (groups.name(name), pattern.has_group_named(name)),
     };
-    Ok(found.map(|found| found.as_str()))
+    Ok(match found {
+        Some(found) => Group::Matched(found.as_str()),
+        None if exists => Group::Unmatched,
+        None => Group::Unknown,
+    })
 }
 
 impl Output<'_> {
