@@ -10,13 +10,15 @@ use parking_lot::Mutex;
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
 
 /// The addresses stored in the saved data directories of earlier releases. No other test is given their ports.
-pub const STORED_ADDRESSES: [SocketAddr; 6] = [
+pub const STORED_ADDRESSES: [SocketAddr; 8] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_410),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_411),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_420),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_421),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_430),
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_431),
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_440),
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 27_441),
 ];
 
 /// Ports given out by this process.

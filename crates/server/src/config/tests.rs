@@ -71,6 +71,7 @@ fn settings_of_earlier_releases_are_understood() {
         include_str!("../../../../tests/released/109fcffe/tidemark.toml"),
         include_str!("../../../../tests/released/ee516988/tidemark.toml"),
         include_str!("../../../../tests/released/b5958142/tidemark.toml"),
+        include_str!("../../../../tests/released/9501294a/tidemark.toml"),
     ] {
         each_setting_parses(file);
         load(file, &[], Role::Primary).unwrap();

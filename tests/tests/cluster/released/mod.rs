@@ -11,7 +11,9 @@ mod data;
 mod examiner;
 mod fifth_client;
 mod fourth_client;
+mod pair;
 mod protected;
+mod reverts;
 mod second_client;
 mod tenants;
 mod third_client;
@@ -35,8 +37,10 @@ const THIRD: &str = "109fcffe";
 const FOURTH: &str = "ee516988";
 /// The directory of 0.4.0.
 const FIFTH: &str = "b5958142";
+/// The directory of 0.5.0.
+const SIXTH: &str = "9501294a";
 /// The releases, oldest first.
-const RELEASES: [&str; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+const RELEASES: [&str; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 /// The secret that the kept nodes were started with.
 const SECRET: &str = "secret-of-the-fixture";
 /// With the default of 30 days, a node would rightly forget the kept past.

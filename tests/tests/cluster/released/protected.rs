@@ -10,8 +10,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Node, STORED_ADDRESSES};
 
-use super::examiner::{Examiner, TOKEN, assert_file_answers, list, word};
-use super::{FIFTH, HISTORY, kept_node, tidemark, unpacked, with_kept_files};
+use super::examiner::{Examiner, TOKEN, list, word};
+use super::pair::{kept_pair, query, tenants_answer, untouched_files_are_read};
+use super::{FIFTH, unpacked};
 
 /// With so many databases, a voter leaves short WALs without a checkpoint.
 const TENANTS: usize = 130;
@@ -33,24 +34,17 @@ async fn databases_of_the_fifth_release_answer_as_they_did_and_stay_protected() 
         eprintln!("checking the cluster that ended {end}");
         let (directory, kept) = unpacked(FIFTH, end);
         let (root, answers) = (directory.path(), &kept["answers"]);
-        untouched_files_are_read(root, answers);
+        untouched_files_are_read(root, &[], answers);
         let nodes = &start(root).await;
         let examiners = &nodes.each_ref().map(Examiner::of);
-        tenants_answer(examiners, answers).await;
+        tenants_answer(examiners, TENANTS, answers).await;
+        settings_are_kept(&examiners[0], answers).await;
         shop_answers(root, &nodes[0], &kept).await;
         named_statements_run(examiners, &kept).await;
         protections_hold(root, &nodes[0], answers).await;
         migrations_are_checked(root, &nodes[0], answers).await;
         reads_are_global(examiners, answers).await;
     }
-}
-
-fn query(database: &str, sql: &str, rows: &Value) -> Value {
-    json!({ "database": database, "sql": sql, "rows": rows })
-}
-
-fn backup(root: &Path) -> String {
-    format!("file://{}/backup", root.display())
 }
 
 async fn run(root: &Path, voter: &Node, line: &str) -> Output {
@@ -64,29 +58,9 @@ async fn assert_exit(root: &Path, voter: &Node, line: &str, code: &Value) {
     assert_eq!(&json!(ran.status.code()), code, "{line}: {ran:?}");
 }
 
-fn untouched_files_are_read(root: &Path, answers: &Value) {
-    tidemark(root, &["verify", "--data=voter"]);
-    let target = ["--database=tenant-7", "--data=files", "--accept-loss"];
-    tidemark(root, &[&["recover", &backup(root)], &target[..]].concat());
-    let notes = query(
-        "tenant-7",
-        "SELECT * FROM notes LIMIT 2",
-        &answers["from the backup"],
-    );
-    assert_file_answers(&root.join("files"), &notes);
-}
-
 /// Starts the voter and the replica.
 async fn start(root: &Path) -> [Node; 2] {
-    let [.., of_voter, of_replica] = STORED_ADDRESSES;
-    let words = ["primary", "--history", HISTORY, "--backup", &backup(root)];
-    let mut voter = kept_node(root, "voter", &words);
-    voter.set_address(of_voter);
-    let words = ["replica", "--region", "WEUR", "--upstream", &voter.url()];
-    let mut replica = kept_node(root, "replica", &words);
-    replica.set_address(of_replica);
-
-    let mut nodes = [voter, replica].map(|node| with_kept_files(root, node));
+    let mut nodes = kept_pair(root, STORED_ADDRESSES[4], STORED_ADDRESSES[5]);
     for node in &mut nodes {
         node.add_arguments([format!("--apps-file={}/apps.toml", root.display())]);
         node.start();
@@ -95,16 +69,7 @@ async fn start(root: &Path) -> [Node; 2] {
     nodes
 }
 
-/// The last row of each tenant is only in its WAL or in the log.
-async fn tenants_answer([voter, replica]: &[Examiner; 2], answers: &Value) {
-    for name in (0..TENANTS).map(|number| format!("tenant-{number}")) {
-        let kept = &answers[&name];
-        let notes = query(&name, "SELECT * FROM notes ORDER BY rowid", &kept[0]);
-        let bookmark = voter.query(&notes, &[]).await.bookmark();
-        assert_eq!(bookmark, word(&kept[1]), "{name}");
-        let count = query(&name, "SELECT count(*) FROM notes", &kept[2]);
-        replica.query(&count, &[("x-d1-bookmark", &bookmark)]).await;
-    }
+async fn settings_are_kept(voter: &Examiner, answers: &Value) {
     for name in ["shop", "tenant-0", "tenant-1", "over"] {
         let now = voter.get(&Api::path(name)).await;
         let settings = answers[format!("{name}: settings")].as_object();

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use tidemark_tests::{Api, Node, STORED_ADDRESSES};
 
 use super::examiner::{Examiner, TOKEN, assert_file_answers, assert_has, word};
-use super::{FOURTH, HISTORY, kept_node, tidemark, unpacked, with_kept_files};
+use super::pair::{backup, kept_pair, query};
+use super::{FOURTH, tidemark, unpacked};
 
 /// The databases that a migration of the tenants reaches.
 const MIGRATED: [&str; 5] = [
@@ -42,14 +43,6 @@ async fn encrypted_tenants_of_the_fourth_release_answer_as_they_did_and_go_on() 
     }
 }
 
-fn query(database: &str, sql: &str, rows: &Value) -> Value {
-    json!({ "database": database, "sql": sql, "rows": rows })
-}
-
-fn backup(root: &Path) -> String {
-    format!("file://{}/backup", root.display())
-}
-
 fn untouched_files_are_read(root: &Path, answers: &Value) {
     tidemark(
         root,
@@ -65,19 +58,11 @@ fn untouched_files_are_read(root: &Path, answers: &Value) {
 /// Starts the voter and the replica.
 async fn start(root: &Path) -> [Node; 2] {
     let file = |flag: &str, name: &str| format!("--{flag}={}/{name}", root.display());
-    let [_, _, of_voter, of_replica, ..] = STORED_ADDRESSES;
-    let words = ["primary", "--history", HISTORY, "--backup", &backup(root)];
-    let mut voter = kept_node(root, "voter", &words);
-    voter.add_arguments([
+    let mut nodes = kept_pair(root, STORED_ADDRESSES[2], STORED_ADDRESSES[3]);
+    nodes[0].add_arguments([
         file("backup-key", "backup.key"),
         file("token-signing-key", "token.key"),
     ]);
-    voter.set_address(of_voter);
-    let words = ["replica", "--region", "WEUR", "--upstream", &voter.url()];
-    let mut replica = kept_node(root, "replica", &words);
-    replica.set_address(of_replica);
-
-    let mut nodes = [voter, replica].map(|node| with_kept_files(root, node));
     for node in &mut nodes {
         let key = file("data-key-file", &format!("{}.key", node.name()));
         node.add_arguments([key, file("apps-file", "apps.toml")]);
