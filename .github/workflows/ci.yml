@@ -57,6 +57,8 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # The gate builds the last release from its commit.
+          fetch-depth: 0
       - uses: actions/setup-node@v7
         with:
           node-version: 26

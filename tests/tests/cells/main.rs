@@ -28,6 +28,7 @@ mod tenants;
 mod transactions;
 mod under_load;
 mod undo;
+mod upgrade;
 mod usage;
 mod users;
 

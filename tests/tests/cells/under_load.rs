@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tidemark_client::Reads;
 use tidemark_tests::history::History;
-use tidemark_tests::{Api, Cells, Cluster, Load, LongTimeouts, Node, Seed, Workload, rounds, wait};
+use tidemark_tests::{Api, Cells, Load, LongTimeouts, Seed, Workload, rounds, wait};
 
 use crate::node_program;
 
@@ -29,7 +28,7 @@ fn heavy_load(transactors: u32) -> Load {
     }
 }
 
-fn light_load() -> Load {
+pub(crate) fn light_load() -> Load {
     Load {
         writers: 8,
         rest: Duration::from_millis(100),
@@ -114,81 +113,4 @@ async fn no_request_to_other_cells_fails_while_the_home_is_away() {
     }
     cells.start_cell(0).await;
     assert_none_failed(&workload.check_cells(&cells).await);
-}
-
-async fn upgrade(node: &mut Node) {
-    node.stop().await;
-    node.set_program(node_program().as_ref());
-    node.start();
-    node.ready().await;
-}
-
-/// Transfers the leadership of the first cell to the voter with index `at`.
-async fn make_leader(cells: &Cells, at: usize) {
-    let id = Cells::voter_id(0, at);
-    let transfer = ["voters", "transfer", &id, "--cluster-secret", Cells::SECRET];
-    wait::soon("the chosen voter leads", async || {
-        let leader = cells.leader(0).await;
-        if leader != at {
-            cells.voters[0][leader]
-                .command(cells.directory(), &transfer)
-                .await;
-        }
-        (leader == at).then_some(())
-    })
-    .await;
-}
-
-/// Adds readers without bookmarks at these nodes, once they know that the database with this UUID is `global`.
-async fn read_globally(workload: &mut Workload, uuid: &str, nodes: &[&Node]) {
-    let path = format!("/tidemark/v1/status?reads_of={uuid}");
-    for node in nodes {
-        wait::soon("the node knows the setting", async || {
-            let status = node.api().get(&path).await.ok()?;
-            (status.json["result"]["reads"] == "global").then_some(())
-        })
-        .await;
-    }
-    workload.add_plain_readers(nodes.iter().copied());
-}
-
-/// `TIDEMARK_OLD_PROGRAM` names the release that the cluster begins with. Without it, the nodes only restart.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_busy_cluster_restarts_node_by_node_and_then_gets_a_second_cell() {
-    let old = std::env::var("TIDEMARK_OLD_PROGRAM");
-    let mut cells = Cells::start(old.as_deref().unwrap_or(node_program()), &[("ENAM", 3)]).await;
-    cells.add_replica("APAC", 0, &[]).await;
-    let uuid = cells.api(0).await.create(DATABASE).await;
-    let nodes = Vec::from_iter(cells.nodes());
-    let mut workload = Workload::at(&nodes, Seed::of("upgrade"), light_load()).await;
-    workload.progress(rounds(30), wait::SOON).await;
-    for at in 0..3 {
-        upgrade(&mut cells.voters[0][at]).await;
-        if at == 1 {
-            upgrade(&mut cells.replicas[0]).await;
-        }
-        // The first voter is new, and the last is old until the end. So old and new nodes meet leaders of both kinds.
-        for leader in [0, 2] {
-            make_leader(&cells, leader).await;
-            // Only new nodes know `global`. Their reads must miss nothing when the old voter leads next.
-            if (at, leader) == (1, 0) {
-                let (voters, replica) = (&cells.voters[0], &cells.replicas[0]);
-                let client = Cluster::client(&voters[0]);
-                let edited = client.set_reads(DATABASE, Reads::Global).await;
-                edited.expect("a new leader takes the setting");
-                read_globally(&mut workload, &uuid, &[&voters[1], replica]).await;
-            }
-            workload.progress(rounds(30), wait::SOON).await;
-        }
-    }
-    workload
-        .local_reads(&cells.replicas[0], 1, wait::SOON)
-        .await;
-    cells.program = node_program().into();
-    cells.add_cell("WEUR", 1, &[]).await;
-    for cell in [1, 0, 1] {
-        cells.move_to(DATABASE, cell).await;
-        workload.progress(rounds(30), wait::SOON).await;
-    }
-    workload.check_cells(&cells).await;
 }
