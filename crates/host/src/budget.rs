@@ -46,7 +46,7 @@ const GIB: usize = 1 << 30;
 
 /// Declares [`Sizes`] and [`Budget`] from one row for each pool.
 macro_rules! pools {
-    (|$memory:ident, $handles:ident, $cores:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident $(, $fair:ident)? = $size:expr,)+) => {
+    (|$memory:ident, $cache_memory:ident, $handles:ident, $cores:ident| $($(#[$doc:meta])+ $name:ident: $kind:ident $(, $fair:ident)? = $size:expr,)+) => {
         /// The size of each pool. The default is that of one core, with no limit on memory or handles.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub struct Sizes {
@@ -54,8 +54,8 @@ macro_rules! pools {
         }
 
         impl Sizes {
-            /// Returns the sizes for a node that may use so many bytes of memory, file handles and cores.
-            pub fn within($memory: usize, $handles: usize, $cores: usize) -> Self {
+            /// Like [`Self::within`], but the caches are sized for only a part of the memory.
+            pub fn with_caches($memory: usize, $cache_memory: usize, $handles: usize, $cores: usize) -> Self {
                 Self { $($name: $size,)+ }
             }
         }
@@ -89,7 +89,7 @@ macro_rules! pools {
 }
 
 pools! {
-    |memory, handles, cores|
+    |memory, cache_memory, handles, cores|
 
     /// What SQLite allocates for the statements that run. A statement that needs more fails.
     statement_bytes: Pool, fair = memory / 2,
@@ -98,11 +98,11 @@ pools! {
     /// Cached compiled regular expressions. The least recently used ones are evicted.
     pattern_bytes: Pool = (memory / 32).min(64 * MIB),
     /// The page caches that connections keep between transactions. If the pool is full, a connection empties its cache.
-    page_cache_bytes: Pool = memory / 8,
+    page_cache_bytes: Pool = cache_memory / 8,
     /// The memory of open databases, without their connections. Beyond this, the least recently used ones close.
-    open_database_bytes: Pool = (memory.saturating_sub(256 * MIB) / 2).clamp(memory / 8, memory / 4),
+    open_database_bytes: Pool = (cache_memory.saturating_sub(256 * MIB) / 2).clamp(cache_memory / 8, cache_memory / 4),
     /// The memory of SQLite connections kept open between transactions. If the pool is full, a connection closes.
-    sql_connection_bytes: Pool = (memory.saturating_sub(384 * MIB) / 8 * 3).max(memory / 16),
+    sql_connection_bytes: Pool = (cache_memory.saturating_sub(384 * MIB) / 8 * 3).max(cache_memory / 16),
     /// The parsed schemas of all connections. Beyond this, connections close. One schema stops growing at this size.
     schema_bytes: Pool = memory / 8,
     /// Large transactions that run or await their commit. If the pool is full, they spill to a file.
@@ -118,7 +118,7 @@ pools! {
     /// The state of libSQL WebSockets between requests: stored SQL, streams, and small queued requests.
     socket_bytes: Pool, fair = memory / 4,
     /// Query statistics for analytics. The oldest hours are evicted.
-    statistics_bytes: Pool = (memory / 32).min(64 * MIB),
+    statistics_bytes: Pool = (cache_memory / 32).min(64 * MIB),
     /// The file handles of databases and connections.
     file_handles: FileHandles = handles,
 
@@ -133,15 +133,15 @@ pools! {
     /// Transactions that are committed but not yet applied. If the pool is full, entries wait in the Raft log on disk.
     committed_bytes: WaitingPool = (memory / 8).min(512 * MIB),
     /// Applied pages not yet written to the WAL. An old version of a page counts for as long as a reader uses it.
-    dirty_page_bytes: Pool = (memory / 32).min(64 * MIB),
+    dirty_page_bytes: Pool = (cache_memory / 32).min(64 * MIB),
     /// What a replica has received and not yet applied. At this bound it stops reading its socket.
     received_bytes: WaitingPool = (memory / 16).min(64 * MIB),
     /// The cache of the newest Raft log entries. Entries that are not yet synced are kept even beyond this limit.
-    log_cache_bytes: Pool = (memory / 32).min(64 * MIB),
+    log_cache_bytes: Pool = (cache_memory / 32).min(64 * MIB),
     /// Transactions queued for the history archive. The overflow waits in the Raft log, unless the archive's disk hangs.
-    history_queue_bytes: Pool = (memory / 8).min(256 * MIB),
+    history_queue_bytes: Pool = (cache_memory / 8).min(256 * MIB),
     /// Recent transactions that a voter buffers for replicas. Up to twice this is kept while database snapshots are sent.
-    feed_bytes: Pool = (memory / 16).min(64 * MIB),
+    feed_bytes: Pool = (cache_memory / 16).min(64 * MIB),
 
     /// The SQL threads. They outnumber the cores, because some wait for a disk, and a read may wait for a connection.
     sql_threads: Pool = 256,
@@ -239,6 +239,11 @@ pools! {
 }
 
 impl Sizes {
+    /// Returns the sizes for a node that may use so many bytes of memory, file handles and cores.
+    pub fn within(memory: usize, handles: usize, cores: usize) -> Self {
+        Self::with_caches(memory, memory, handles, cores)
+    }
+
     /// Limits dirty pages to half of the disk's reserved space, which must hold them if another program fills the disk.
     #[must_use]
     pub fn on_disk(mut self, space: Space) -> Self {

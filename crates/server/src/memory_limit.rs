@@ -31,18 +31,7 @@ pub(crate) fn of_closed_databases(directory: &DiskPath) -> usize {
 /// Returns the sizes of a node's pools. The caches, which fill under any load, share only what `closed` leaves of the `memory`.
 pub(crate) fn sizes(memory: usize, closed: usize, handles: usize, cores: usize) -> Sizes {
     let left = memory.saturating_sub(closed).max(CACHES_MEMORY_MIN);
-    let caches = Sizes::within(left.min(memory), handles, cores);
-    Sizes {
-        page_cache_bytes: caches.page_cache_bytes,
-        open_database_bytes: caches.open_database_bytes,
-        sql_connection_bytes: caches.sql_connection_bytes,
-        statistics_bytes: caches.statistics_bytes,
-        dirty_page_bytes: caches.dirty_page_bytes,
-        log_cache_bytes: caches.log_cache_bytes,
-        history_queue_bytes: caches.history_queue_bytes,
-        feed_bytes: caches.feed_bytes,
-        ..Sizes::within(memory, handles, cores)
-    }
+    Sizes::with_caches(memory, left.min(memory), handles, cores)
 }
 
 /// Bounds the budget by the memory that the node may use.
