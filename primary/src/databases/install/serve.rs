@@ -107,13 +107,13 @@ async fn image(
     server.shipper.count_image();
     tokio::spawn(async move {
         let sent = send(&server.databases, handle, term, &head.headers, hashes, &to);
-        if let Err(error) = sent.await {
+        match sent.await {
             // A batch hangs up on each large database, and fetches it later.
-            if matches!(error, SendError::Disconnected) {
-                return tracing::debug!(%database, %error, "an image for a voter is broken off");
+            Ok(()) | Err(SendError::Disconnected) => {}
+            Err(error) => {
+                tracing::warn!(%database, %error, "an image for a voter is broken off");
+                drop(timeout(STALL_MAX, to.send(Err(error))).await);
             }
-            tracing::warn!(%database, %error, "an image for a voter is broken off");
-            drop(timeout(STALL_MAX, to.send(Err(error))).await);
         }
         drop(permit);
     });
