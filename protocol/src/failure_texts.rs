@@ -39,6 +39,14 @@ pub fn committed_by_earlier_try() -> Failure {
     )
 }
 
+/// Returns the error for a request whose id belongs to another one.
+pub fn request_id_reused() -> Failure {
+    Failure::bad_request(
+        "Invalid header: tidemark-request-id => names an earlier request that asked for something \
+         else, so this one did not run. Give each new request a new id",
+    )
+}
+
 impl Failure {
     /// Returns the error for a token without the permission `right`. It does not reveal whether the database exists.
     pub fn lacks(right: Right) -> Self {

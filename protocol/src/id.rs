@@ -1,10 +1,14 @@
 //! The identifiers of nodes, databases, requests, regions and Raft terms.
 
+mod request;
+
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+pub use self::request::RequestId;
 
 /// A database's public id. Its text form is a lowercase UUID, as in D1's API.
 #[derive(
@@ -122,49 +126,6 @@ impl FromStr for LocalId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse().map(Self)
-    }
-}
-
-/// A request's idempotency key. It is the same on every retry, so that a retried write takes effect once.
-#[derive(
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    PartialOrd,
-    Ord,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
-    derive_more::Debug,
-)]
-#[serde(transparent)]
-#[debug("{_0}")]
-pub struct RequestId(Uuid);
-
-impl RequestId {
-    /// Wraps a UUID.
-    pub const fn new(uuid: Uuid) -> Self {
-        Self(uuid)
-    }
-
-    /// The sixteen bytes of the UUID, as written in records.
-    pub const fn to_bytes(self) -> [u8; 16] {
-        self.0.into_bytes()
-    }
-
-    /// Reads back [`RequestId::to_bytes`].
-    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
-        Self(Uuid::from_bytes(bytes))
-    }
-}
-
-impl FromStr for RequestId {
-    type Err = uuid::Error;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Uuid::try_parse(text).map(Self)
     }
 }
 

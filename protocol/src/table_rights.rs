@@ -184,6 +184,7 @@ impl TableRights {
             let hash = hash.finalize();
             move |at| hash[at]
         }))
+        .with_digest(given.digest())
     }
 }
 

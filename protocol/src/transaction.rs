@@ -212,9 +212,10 @@ impl Transaction {
     ) -> Result<Self, TransactionError> {
         let got = encoded.len();
         let mut fields = &encoded[CRC_FROM..HEADER_BYTES];
-        let header = get_header(&mut fields);
+        let mut header = get_header(&mut fields);
         let page_count = fields.get_u32_le() as usize;
         let answer_bytes = fields.get_u32_le() as usize;
+        header.request = header.request.map(|it| it.with_digest(fields.get_u32_le()));
         // Both are at most u32, so the sum cannot overflow a u64-sized usize.
         let want = HEADER_BYTES + page_count * ENTRY_BYTES + answer_bytes;
         if want != got {

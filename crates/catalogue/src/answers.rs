@@ -65,6 +65,7 @@ pub struct AnswerRow {
     name: String,
     at_ms: u64,
     /// An [`Outcome`] as JSON. It stays text, so that a node passes on what only a later version can read.
+    /// The request's digest follows as white space, which every reader of JSON skips.
     outcome: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     writes: Vec<RequestId>,
@@ -100,12 +101,18 @@ enum Overflow {
 
 impl AnswerRow {
     pub fn new(request: RequestId, entry: &CatalogueEntry, outcome: &Outcome, now_ms: u64) -> Self {
+        let mut json = serde_json::to_string(outcome).expect("plain fields");
+        // A deletion has no parameters, and is found by the exact text of its outcome.
+        if request.digest() != 0 && json.ends_with('}') {
+            let bits = format!("{:032b}", request.digest());
+            json.extend(bits.chars().map(|bit| if bit == '1' { '\t' } else { ' ' }));
+        }
         Self {
             request,
             uuid: entry.uuid,
             name: entry.final_name().to_owned(),
             at_ms: now_ms,
-            outcome: serde_json::to_string(outcome).expect("plain fields"),
+            outcome: json,
             writes: Vec::new(),
             lacks_writes: false,
         }
@@ -167,12 +174,20 @@ impl AnswerRow {
         statement(&sql, row)
     }
 
+    /// Whether this is the answer to an earlier try of the request.
     pub fn is_of(&self, request: Option<RequestId>) -> bool {
-        Some(self.request) == request
+        request.is_some_and(|it| it == self.request && !self.id_with_digest().is_reused_by(it))
+    }
+
+    fn id_with_digest(&self) -> RequestId {
+        let bits = self.outcome.bytes().skip(self.outcome.trim_end().len());
+        let digest = bits.fold(0, |digest, bit| digest << 1 | u32::from(bit == b'\t'));
+        self.request.with_digest(digest)
     }
 
     pub fn first_answer(&self) -> Result<FirstAnswer, Failure> {
         Ok(FirstAnswer {
+            request: self.id_with_digest(),
             uuid: self.uuid,
             name: self.name.clone(),
             outcome: serde_json::from_str(&self.outcome).map_err(malformed)?,

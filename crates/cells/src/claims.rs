@@ -200,6 +200,9 @@ impl Cluster {
             Err(failure) if failure.kind == FailureKind::BadRequest => None,
             asked => asked.map_err(|it| not_granted(name, &it))?,
         };
+        if row.as_ref().is_some_and(|row| !row.is_of(Some(request))) {
+            return Err(answers::already_answered());
+        }
         match row.and_then(|row| created_database(&row, name)) {
             Some(created) => Ok(Some(created)),
             None if rival.created_by == Some(request) => self.describe(rival.clone()).map(Some),

@@ -24,6 +24,7 @@ use tidemark_router::DatabaseRoute;
 use tidemark_router::forwarder::Effect;
 
 use crate::api::{D1Gateway, Shared};
+use crate::once::add_digest;
 
 pub(crate) type Reply = Result<Response, Failure>;
 pub(crate) type Variables = Result<Path<Vec<String>>, PathRejection>;
@@ -126,8 +127,11 @@ impl<'r> DatabaseCall<'r> {
         body: Body,
     ) -> Result<Self, Failure> {
         let database = call.database()?.to_owned();
-        let options = options(&call.head.headers)?;
+        let mut options = options(&call.head.headers)?;
         let body = call.gateway.read_body(call.head, body, &options).await?;
+        // The path is left out, because a retry may name the database by its UUID.
+        let (method, query) = (call.head.method.as_str(), call.head.uri.query());
+        add_digest(&mut options, (method, query), &body.bytes);
         Ok(Self {
             call,
             database,

@@ -26,7 +26,7 @@ use tidemark_router::Access;
 use tidemark_router::forwarder::Effect;
 use tracing::warn;
 
-use super::once::{RequestKind, once};
+use super::once::{RequestKind, add_digest, once};
 use crate::api::D1Gateway;
 use crate::call::{Call, DatabaseCall, Reply};
 
@@ -42,8 +42,9 @@ const PER_PAGE_MAX: u64 = 10_000;
 pub(crate) async fn create(call: Call<'_>, body: Body) -> Reply {
     let (gateway, caller, head) = (call.gateway, call.caller, call.head);
     paths::check_account(call.name()?)?;
-    let options = RequestOptions::read(&head.headers)?;
+    let mut options = RequestOptions::read(&head.headers)?;
     let body = gateway.read_body(head, body, &options).await?;
+    add_digest(&mut options, "create", &body.bytes);
     let asked = CreateBody::parse(&body.bytes)?;
     if asked.template.is_some() {
         let text = "send this request to POST /tidemark/v1/databases";

@@ -10,13 +10,14 @@ use tidemark_router::forwarder::Effect;
 
 use crate::call::{Call, Reply};
 use crate::databases::{check_own_cell, info_response};
-use crate::once::{RequestKind, once};
+use crate::once::{RequestKind, add_digest, once};
 
 /// Creates a database from the template that the body names.
 pub(crate) async fn create(call: Call<'_>, body: Body) -> Reply {
     let (gateway, caller, head) = (call.gateway, call.caller, call.head);
-    let options = RequestOptions::read_open_ended(&head.headers)?;
+    let mut options = RequestOptions::read_open_ended(&head.headers)?;
     let body = gateway.read_body(head, body, &options).await?;
+    add_digest(&mut options, "create", &body.bytes);
     let asked = CreateBody::parse(&body.bytes)?;
     let wanted = asked.cell;
     let (plain, from) = (&asked.clone().validate()?, &FromTemplate::new(asked)?);

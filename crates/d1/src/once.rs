@@ -1,10 +1,13 @@
 //! Makes operations on whole databases idempotent: a retry gets the stored answer of the first attempt.
 
 use axum::response::Response;
+use serde::Serialize;
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
+use tidemark_gateway::http::options::RequestOptions;
+use tidemark_protocol::failure_texts::request_id_reused;
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
-use tidemark_protocol::{Failure, RequestId, headers};
+use tidemark_protocol::{DatabaseId, Failure, RequestId};
 
 use super::databases::{deleted, info_response};
 use super::time_travel::restored;
@@ -12,8 +15,9 @@ use super::time_travel::restored;
 /// The operation that a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestKind<'r> {
-    /// Create a database or a branch with this name.
     Create(&'r str),
+    /// Create a branch with this name. The function tells whether the request means this parent.
+    Branch(&'r str, &'r (dyn Fn(DatabaseId) -> bool + Sync)),
     /// Undelete a database, under this name if the request gives one.
     Undelete(Option<&'r str>),
     Edit(&'r str),
@@ -21,6 +25,13 @@ pub(crate) enum RequestKind<'r> {
     StartMove(&'r str),
     CancelMove(&'r str),
     Restore(&'r str),
+}
+
+/// Gives the request id a digest of the body, and of whatever else the operation depends on.
+pub(crate) fn add_digest(options: &mut RequestOptions, rest: impl Serialize, body: &[u8]) {
+    if let Some(id) = &mut options.request {
+        *id = id.for_content(&(rest, String::from_utf8_lossy(body)));
+    }
 }
 
 /// Runs `work`, or replays the stored response if an earlier attempt with this request id took effect.
@@ -34,7 +45,7 @@ pub(crate) async fn once<A: From<Response>>(
         return work.await;
     };
     if let Some(first) = caller.first_answer(request).await? {
-        return replay(asked, first).map(A::from);
+        return replay(request, asked, first).map(A::from);
     }
     let failure = match work.await {
         Err(failure) => failure,
@@ -42,16 +53,26 @@ pub(crate) async fn once<A: From<Response>>(
     };
     // Look again: a concurrent attempt may have succeeded, or its answer may have arrived with a moved database.
     match caller.first_answer(request).await {
-        Ok(Some(first)) => replay(asked, first).map(A::from),
+        Ok(Some(first)) => replay(request, asked, first).map(A::from),
         Ok(None) | Err(_) => Err(failure),
     }
 }
 
 /// Replays the stored answer. Fails if the request id was first used for a different request.
-fn replay(asked: RequestKind<'_>, first: FirstAnswer) -> Result<Response, Failure> {
+fn replay(
+    request: RequestId,
+    asked: RequestKind<'_>,
+    first: FirstAnswer,
+) -> Result<Response, Failure> {
     let is_meant =
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
     Ok(match (asked, first.outcome) {
+        _ if first.request.is_reused_by(request) => return Err(request_id_reused()),
+        (RequestKind::Branch(name, is_parent), Outcome::Created(info))
+            if is_meant(name) && info.parent.is_none_or(is_parent) =>
+        {
+            info_response(info)
+        }
         (RequestKind::Undelete(None), Outcome::Created(info)) => info_response(info),
         (RequestKind::Create(name) | RequestKind::Undelete(Some(name)), Outcome::Created(info))
         | (RequestKind::Edit(name), Outcome::Edited(info))
@@ -76,14 +97,6 @@ fn replay(asked: RequestKind<'_>, first: FirstAnswer) -> Result<Response, Failur
                 previous: state,
             })
         }
-        _ => {
-            let text = format!(
-                "Invalid header: {} => names a different request for database '{}', which took effect; this one did not \
-                 run. Give each new request a new id",
-                headers::REQUEST_ID,
-                first.name
-            );
-            return Err(Failure::bad_request(text));
-        }
+        _ => return Err(request_id_reused()),
     })
 }

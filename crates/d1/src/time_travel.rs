@@ -202,8 +202,11 @@ pub(crate) async fn preview(call: Call<'_>, body: Body) -> Reply {
 /// Creates a deleted database again, with its last state.
 pub(crate) async fn undelete(call: Call<'_>, body: Body) -> Reply {
     let (gateway, caller) = (call.gateway, call.caller);
-    let call = DatabaseCall::read_open_ended(call, body).await?;
+    let mut call = DatabaseCall::read_open_ended(call, body).await?;
     let UndeleteBody { new_name } = UndeleteBody::parse(call.body())?;
+    // The answer does not tell which database was undeleted, so the digest must.
+    let content = ("undelete", &call.database, &new_name);
+    call.options.request = call.options.request.map(|it| it.for_content(&content));
     // Any leader can find the cell in which the database was deleted.
     let route = match call.options.forwarded {
         true => gateway.route(caller, None),
@@ -307,14 +310,13 @@ pub(crate) async fn branch(call: Call<'_>, body: Body) -> Reply {
         let branch = Operation::Branch(call.require_id(&options)?, at, name.clone());
         caller.change(branch, &options).await.map(info_response)
     };
-    let work = |options: RequestOptions| {
-        once(
-            caller,
-            options.request,
-            RequestKind::Create(name),
-            work(options),
-        )
+    // The parent may have been deleted or moved since the first try.
+    let is_parent = |parent: DatabaseId| match call.gateway.names.name(parent) {
+        Some(known) => known == call.database || call.database.parse() == Ok(parent),
+        None => call.database.parse().ok().is_none_or(|it| parent == it),
     };
+    let asked = RequestKind::Branch(name, &is_parent);
+    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
     call.at_leader(Effect::Writes, work).await
 }
 

@@ -115,7 +115,10 @@ impl Routable for SqlRequest<'_> {
         let (gateway, caller, is_query) = (self.gateway, self.caller, self.is_query());
         // Parse first, so that a malformed request is not forwarded.
         let bounds = gateway.admission.limits().query;
-        let statements = parse_body(self.body, self.parse, options.form, bounds).await?;
+        // A probe must not use the request id, which belongs to the work that follows it.
+        let request = options.request.filter(|_| is_query);
+        let (statements, request) =
+            parse_body(self.body, self.parse, options.form, bounds, request).await?;
         let database = match caller.resolve(self.database, options) {
             // The catalogue is the internal database that lists all others.
             Some(DatabaseId::CATALOGUE) => return Err(no_database(self.database)),
@@ -126,8 +129,6 @@ impl Routable for SqlRequest<'_> {
         // Scripts, like imports, are left out of the query statistics.
         let is_listed = is_query && self.rules == Rules::Request;
         let query = is_listed.then(|| gateway.statistics.identify(&statements));
-        // A probe must not use the request id, which belongs to the work that follows it.
-        let request = options.request.filter(|_| is_query);
         let mut execute = caller.statements(database, statements, request, options)?;
         (execute.shape, execute.rules) = (self.shape, self.rules);
         let purpose = if is_query {
@@ -253,20 +254,27 @@ pub fn reused_request_id() -> Failure {
     Failure::bad_request(text)
 }
 
-/// Parses a body. A large one is parsed on a blocking thread, so that it does not stall the async runtime.
+/// Parses a body, and gives the request id its digest. A large body is parsed on a blocking thread,
+/// so that it does not stall the async runtime.
 async fn parse_body(
     body: &Bytes,
     parse: Parser,
     form: ValueForm,
     bounds: QueryBounds,
-) -> Result<Vec<Statement>, Failure> {
+    request: Option<RequestId>,
+) -> Result<(Vec<Statement>, Option<RequestId>), Failure> {
+    let parse = move |body: &[u8]| -> Result<_, Failure> {
+        let statements = parse(body, form, &bounds)?;
+        let request = request.map(|it| it.for_content(&statements));
+        Ok((statements, request))
+    };
     if body.len() <= PARSED_INLINE_BYTES_MAX {
-        return Ok(parse(body, form, &bounds)?);
+        return parse(body);
     }
     let body = body.clone();
-    let parsed = spawn_blocking(move || parse(&body, form, &bounds)).await;
+    let parsed = spawn_blocking(move || parse(&body)).await;
     // No statement has run yet, so it is safe to propagate a panic, which the gateway reports as an internal error.
-    Ok(parsed.expect("the parser does not panic")?)
+    parsed.expect("the parser does not panic")
 }
 
 /// A `Parser` for probes: ignores the body and returns `SELECT 1`, whose response carries the current bookmark.

@@ -42,7 +42,7 @@ pub(super) struct Baton {
 pub(super) struct StreamState {
     /// The SQL texts that the client has stored, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    texts: BTreeMap<i32, String>,
+    pub(super) texts: BTreeMap<i32, String>,
     /// Foreign keys are not enforced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) keyless: bool,

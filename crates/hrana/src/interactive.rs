@@ -224,7 +224,7 @@ impl Stream<'_> {
         let step = Step {
             call,
             database: self.database,
-            transaction,
+            transaction: transaction.with_digest(self.options.request.map_or(0, RequestId::digest)),
             number,
             action,
             read: self.options.read,

@@ -112,6 +112,7 @@ impl Routable for RoutedJob<'_> {
             let mut stream = Stream::new(
                 gateway, job.caller, headers, database, *options, state, seen,
             );
+            stream.options.request = options.request.map(|it| job.with_digest(it));
             if !has_bookmark {
                 let usual = job.contract(database, options, key, self.trusts_bookmarks);
                 stream.options.read = at_least.map_or(usual, |it| job.raise(usual, it, database));
@@ -187,6 +188,24 @@ impl Job<'_> {
             .route(self.caller, Some(self.name))
             .run(&mut job, options)
             .await
+    }
+
+    /// Gives the request id a digest of the whole job, which all its writes share. The rest of a
+    /// request that a move has split gets none, since a retry may be split at another place.
+    fn with_digest(&self, id: RequestId) -> RequestId {
+        let texts = &self.baton.state.texts;
+        match self.work {
+            _ if self.head.headers.contains_key(resume_after_move::RESUME) => id.with_digest(0),
+            Work::Requests(all) => {
+                let open = all.strip_suffix(&[wire::Request::Close]).unwrap_or(all);
+                id.for_content(&(texts, open))
+            }
+            Work::Message(one) => id.for_content(&(texts, [one])),
+            Work::V1(V1Request::Stmt(stmt)) => id.for_content(stmt),
+            Work::Cursor(batch) | Work::V1(V1Request::Batch(batch)) => {
+                id.for_content(&(texts, batch))
+            }
+        }
     }
 
     fn check_size(&self) -> Result<(), Failure> {

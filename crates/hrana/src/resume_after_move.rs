@@ -4,7 +4,7 @@
 //! remaining statements to that cell, and merges the results. Finished statements are replaced by no-ops rather than removed, because
 //! the id that deduplicates a retried statement derives from its index.
 
-use axum::http::HeaderName;
+use axum::http::{HeaderName, HeaderValue};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -23,7 +23,8 @@ use super::stream::{Stop, Stream};
 use super::wire::{Batch, Condition, Refusal, Request, Step, Stmt};
 
 /// A header with the index of the statement at which the new cell must resume a `sequence` request (an SQL script).
-const RESUME: HeaderName = HeaderName::from_static("tidemark-resume");
+/// Any other remainder has it with a dash.
+pub(super) const RESUME: HeaderName = HeaderName::from_static("tidemark-resume");
 
 /// The value of a request's response, if it has one.
 type RequestResult = Result<Option<Bytes>, Refusal>;
@@ -204,7 +205,12 @@ async fn exchange(
         name: job.name.to_owned(),
     });
     directory.remember(&uuid, directory.own(), names);
+    let mut head = job.head.clone();
+    head.headers
+        .entry(RESUME)
+        .or_insert(HeaderValue::from_static("-"));
     let job = Job {
+        head: &head,
         name: &uuid,
         body: None,
         baton: &Baton {

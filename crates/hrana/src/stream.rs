@@ -478,6 +478,8 @@ impl<'r> Stream<'r> {
                 }
                 if answer.repeated {
                     replay_counters(&mut self.state.counters, &answer.results);
+                    // This is a retry. Its later writes may be stored with the digest of a remainder.
+                    self.options.request = self.options.request.map(|it| it.with_digest(0));
                 }
                 if is_script {
                     return Ok(Ok(Vec::new()));
@@ -531,7 +533,7 @@ impl<'r> Stream<'r> {
         named.update((at as u64).to_be_bytes());
         named.update((step as u64).to_be_bytes());
         let named = uuid::Builder::from_md5_bytes(named.finalize().into());
-        Some(RequestId::new(named.into_uuid()))
+        Some(RequestId::new(named.into_uuid()).with_digest(request.digest()))
     }
 
     /// Records a committed answer. Later statements see at least its state.

@@ -85,6 +85,10 @@ impl Leader<'_> {
             return Err(Failure::no_database(uuid));
         }
         self.cluster.wait_for_outbox().await;
+        // The request that has overtaken this one may have deleted another database.
+        if listed && deleted.repeated {
+            return Err(answers::already_answered());
+        }
         Ok(Deleted { lacks_last_state })
     }
 

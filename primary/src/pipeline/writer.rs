@@ -16,6 +16,7 @@ use bytes::Bytes;
 use tidemark_consensus::{CommittedRequest, RequestTable};
 use tidemark_engine::{ApplyError, Control, Database, EngineError, ExecuteError, Owner, Stamp};
 use tidemark_host::{Deadline, DiskPath, eager};
+use tidemark_protocol::failure_texts::request_id_reused;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
 use tidemark_protocol::{
     DatabaseId, Execute, Failure, FailureKind, LocalId, Position, RequestId, Retry, Rules, Seq,
@@ -271,7 +272,7 @@ impl Writer {
     pub(super) fn committed(
         &self,
         request: RequestId,
-    ) -> std::io::Result<Option<CommittedRequest>> {
+    ) -> std::io::Result<Option<(RequestId, CommittedRequest)>> {
         let found = self.requests.lock().get(&request);
         found.inspect_err(|error| {
             let directory = &self.directory;
@@ -281,7 +282,8 @@ impl Writer {
         })
     }
 
-    /// Answers a retry with its first try's result, or attaches it to that try if in flight. Otherwise returns the waiter.
+    /// Answers a retry with its first try's result, or attaches it to that try if in flight. Refuses another
+    /// request under a used id. Otherwise returns the waiter.
     pub(super) fn deduplicate(
         &mut self,
         request: Option<RequestId>,
@@ -294,22 +296,23 @@ impl Writer {
             waiter.send(Err(unknown(Some(request), "this node's disk failed")));
             return None;
         };
-        if let Some(outcome) = committed {
-            let results = outcome.answer.unwrap_or(EMPTY_RESULTS);
-            waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));
-            return None;
-        }
-        let same = self
+        let in_flight = self
             .in_flight
             .iter_mut()
-            .find(|entry| entry.request == Some(request));
-        match same {
-            Some(entry) => {
-                entry.waiters.push(waiter);
-                None
-            }
-            None => Some(waiter),
+            .find(|it| it.request == Some(request));
+        let first = committed.as_ref().map(|it| it.0);
+        let first = first.or_else(|| in_flight.as_ref()?.request);
+        if first.is_some_and(|first| first.is_reused_by(request)) {
+            waiter.send(Err(request_id_reused()));
+        } else if let Some((_, outcome)) = committed {
+            let results = outcome.answer.unwrap_or(EMPTY_RESULTS);
+            waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));
+        } else if let Some(entry) = in_flight {
+            entry.waiters.push(waiter);
+        } else {
+            return Some(waiter);
         }
+        None
     }
 
     /// Checks that a write that was admitted in `term` may begin now.

@@ -4,12 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use super::DatabaseInfo;
 use crate::bookmark::Bookmark;
-use crate::id::DatabaseId;
+use crate::id::{DatabaseId, RequestId};
 use crate::placement::MoveStatus;
 
 /// The stored response to a request that has taken effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FirstAnswer {
+    /// The request's id, with its digest.
+    pub request: RequestId,
     /// The database that the request created or changed.
     pub uuid: DatabaseId,
     /// The name of that database.

@@ -9,6 +9,7 @@ use super::{
     ANSWER_BYTES_MAX, CRC_FROM, ENTRY_BYTES, HEADER_BYTES, MAGIC, PageOrder, RECORD_BYTES_MAX,
     Transaction, TransactionError, TransactionHeader, VERSION, entry, put_header,
 };
+use crate::id::RequestId;
 use crate::position::{PAGE_SIZE, PageNo};
 
 /// Builds a transaction record from pages in the order in which SQLite writes them.
@@ -182,7 +183,7 @@ impl TransactionBuilder {
         put_header(&mut fields, &header);
         fields.put_u32_le(narrow(page_count));
         fields.put_u32_le(narrow(answer.len()));
-        fields.put_u32_le(0); // reserved
+        fields.put_u32_le(header.request.map_or(0, RequestId::digest));
         debug_assert_eq!(fields.len(), HEADER_BYTES);
         self.buffer.overwrite(0, &fields).map_err(no_room)?;
         let crc = crc32fast::hash(&self.buffer.bytes()[CRC_FROM..]).to_le_bytes();

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_tests::{Api, Cells, Reply, wait};
@@ -246,6 +247,102 @@ async fn write_three_times(api: &Api) -> [Reply; 3] {
         pipeline("2", &["SELECT 1", insert]).await,
         pipeline("3", &["BEGIN", insert, "COMMIT"]).await,
     ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn used_ids_refuse_other_requests_under_a_new_leader_after_a_restart_and_after_a_move() {
+    let mut cells = Cells::start(node_program(), &[("ENAM", 3), ("WEUR", 1)]).await;
+    cells.create("shop", 0).await;
+    cells.create("other", 0).await;
+    let api = cells.api(1).await;
+    let table = api.query("shop", "CREATE TABLE t(v)").ok().await;
+    let restore = |to: &str| format!("shop/time_travel/restore?bookmark={to}");
+    let long = "INSERT INTO t VALUES (?) RETURNING printf('%.30000c', 'x')";
+    let insert = |value: u32| json!({ "sql": long, "params": [value] });
+    let (post, name) = (|| Method::POST, json!({ "name": "copy" }));
+    let mut all = Operations::default();
+    all.perform(&api, post(), &restore(&table.bookmark()), json!({}))
+        .await;
+    all.perform(&api, Method::PATCH, "shop", replication("disabled"))
+        .await;
+    all.perform(&api, post(), "shop/branch", name.clone()).await;
+    let written = send(&api, post(), "shop/query", insert(1), 4).await;
+    let others = [
+        (post(), restore(&written.bookmark()), json!({}), 1),
+        (Method::PATCH, "shop".to_owned(), replication("auto"), 2),
+        (post(), "other/branch".to_owned(), name.clone(), 3),
+        (post(), String::new(), name, 3),
+        (post(), "shop/query".to_owned(), insert(2), 4),
+        (
+            post(),
+            "shop/query".to_owned(),
+            json!({ "sql": "SELECT * FROM missing" }),
+            4,
+        ),
+    ];
+    let check = async |cells: &Cells| {
+        for (method, path, body, request) in &others {
+            let refused = send(&api, method.clone(), path, body.clone(), *request).await;
+            let is_refused = refused.status == 400 && refused.text.contains("a new id");
+            assert!(is_refused, "{method} {path}: {}", refused.text);
+        }
+        let again = send(&api, post(), "shop/query", insert(1), 4).await;
+        assert_eq!(again.bookmark(), written.bookmark());
+        all.repeat(cells).await;
+        assert_eq!(count(&api).await, 1);
+    };
+    check(&cells).await;
+    for _ in 0..2 {
+        let leader = cells.leader(0).await;
+        cells.voters[0][leader].stop().await;
+        cells.voters[0][leader].start();
+        cells.voters[0][leader].ready().await;
+        cells.leader(0).await;
+        check(&cells).await;
+    }
+    cells.move_to("shop", 1).await;
+    check(&cells).await;
+    cells.voters[1][0].stop().await;
+    cells.voters[1][0].start();
+    cells.voters[1][0].ready().await;
+    check(&cells).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_different_requests_that_race_under_one_id_only_one_succeeds() {
+    let cells = Cells::start(node_program(), &[("ENAM", 3)]).await;
+    cells.create("shop", 0).await;
+    let api = &cells.api(0).await;
+    api.query("shop", "CREATE TABLE t(v)").ok().await;
+    let race = async |request, method: Method, ask: fn(u32) -> (String, Value)| {
+        let tries = (1..=8)
+            .map(ask)
+            .map(async |(path, body)| send(api, method.clone(), &path, body, request).await.status);
+        let mut statuses = join_all(tries).await;
+        statuses.sort_unstable();
+        assert_eq!(
+            statuses,
+            [200, 400, 400, 400, 400, 400, 400, 400],
+            "{method}"
+        );
+    };
+    let insert = |n| {
+        (
+            "shop/query".to_owned(),
+            json!({ "sql": format!("INSERT INTO t VALUES ({n})") }),
+        )
+    };
+    race(1, Method::POST, insert).await;
+    assert_eq!(count(api).await, 1);
+    race(2, Method::PATCH, |n| {
+        ("shop".to_owned(), json!({ "size_limit": n << 24 }))
+    })
+    .await;
+    for n in 1..=8 {
+        cells.create(&format!("d{n}"), 0).await;
+    }
+    race(3, Method::DELETE, |n| (format!("d{n}"), json!({}))).await;
+    assert_eq!(listed(api, "").await.len(), 8);
 }
 
 #[tokio::test(flavor = "multi_thread")]

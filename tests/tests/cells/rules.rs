@@ -37,6 +37,7 @@ enum Rule {
     EarlierPragma,
     Jurisdiction,
     RequestIds,
+    ReusedIds,
     ReadLeases,
     LostTerm,
     ReplacedCell,
@@ -89,6 +90,12 @@ impl Rule {
                 "doing it twice is like doing it once",
             )
             .or(column.exception("request ids")),
+            Self::ReusedIds if column.is_socket() => column.exception("request ids"),
+            Self::ReusedIds if kind == Sql => None,
+            Self::ReusedIds if kind != Restore && column.body.is_empty() => {
+                Some("it has no parameters, and `retries` tries another database")
+            }
+            Self::ReusedIds => Self::RequestIds.exemption(column),
             Self::ReadLeases => unless(
                 &[Sql, Restore, Query],
                 "it neither changes rows nor reads them under a lease",
@@ -503,6 +510,37 @@ async fn request_ids() {
             "the retry has changed {before:?} to {after:?}"
         );
         Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reused_ids() {
+    row(Rule::ReusedIds, async |subject| {
+        subject.prepare().await;
+        let id = uuid::Uuid::new_v4().to_string();
+        let headers = [("tidemark-request-id", &*id)];
+        succeeds(&subject.send(&headers).await)?;
+        // The database must not move while its state is compared.
+        let is_still = async || {
+            let report = subject
+                .site
+                .ask(
+                    subject.site.home(),
+                    &subject.fill("GET ~/{database}/move"),
+                    Value::Null,
+                )
+                .await;
+            let state = report.json["result"]["state"].as_str().unwrap_or("none");
+            ["none", "done"].contains(&state).then_some(())
+        };
+        wait::soon("no move runs", is_still).await;
+        subject.vary();
+        let reason = [
+            "Give each new request a new id",
+            "give each new request a new id",
+        ];
+        is_refused(subject, &reason, subject.send(&headers)).await
     })
     .await;
 }

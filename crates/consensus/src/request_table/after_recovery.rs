@@ -53,9 +53,13 @@ impl RestoredRequests {
 
     fn insert(&mut self, request: RequestId, outcome: CommittedRequest) {
         let key = (outcome.position.epoch, outcome.position.seq, request);
-        if outcome.answer.is_some() || !self.0.contains_key(&key) {
-            self.0.insert(key, outcome);
-        }
+        // A history has neither answers nor digests, so keep those of another source.
+        let (key, outcome) = match self.0.remove_entry(&key) {
+            Some(known) if outcome.answer.is_none() && request.digest() == 0 => known,
+            Some((_, known)) if outcome.answer.is_none() => (key, known),
+            Some(_) | None => (key, outcome),
+        };
+        self.0.insert(key, outcome);
     }
 
     /// Keeps only the requests whose position satisfies `keep`.

@@ -1,14 +1,18 @@
 //! The encoding of a request table. It is streamed, because a table can have 80 MB.
+//!
+//! The digests of all requests are the answer of a second copy of the first request. A reader that
+//! knows no digests skips that, like any id that it has already.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Write};
+use std::iter::once;
 
 use bytes::{Buf, BufMut, Bytes};
 use tidemark_host::DiskPath;
 use tidemark_protocol::RequestId;
 use tidemark_protocol::transaction::{ANSWER_BYTES_MAX, get_position, put_position};
 
-use super::{ANSWERS_BYTES_MAX, COUNT_MAX, CommittedRequest, MAGIC, Request};
+use super::{ANSWERS_AND_DIGESTS_BYTES_MAX, COUNT_MAX, CommittedRequest, MAGIC, Request};
 
 /// Bytes of a record before its answer.
 pub(super) const RECORD_BYTES: usize = 16 + 20 + 8 + 4;
@@ -43,13 +47,16 @@ impl EncodedTable {
     }
 }
 
-/// Writes the newest [`COUNT_MAX`] of these requests as a table. It goes through them twice.
+/// Writes the newest of these requests as a table of up to [`COUNT_MAX`] records. It goes through them twice.
 pub(super) fn encode<'a, I>(mut to: impl Write, requests: impl Fn() -> I) -> io::Result<()>
 where
     I: Iterator<Item = io::Result<Cow<'a, Request>>>,
 {
-    let all = requests().try_fold(0, |count: usize, it| it.map(|_| count + 1))?;
-    let count = all.min(COUNT_MAX);
+    let digests = requests().map(|it| Ok(it?.0.digest().to_le_bytes()));
+    let digests = digests.collect::<io::Result<Vec<_>>>()?;
+    let lists = usize::from(digests.iter().any(|it| *it != [0; 4]));
+    let skipped = digests.len().saturating_sub(COUNT_MAX - lists);
+    let count = digests.len() - skipped + lists;
     let mut crc = crc32fast::Hasher::new();
     let mut put = |bytes: &[u8]| {
         crc.update(bytes);
@@ -62,17 +69,19 @@ where
     let mut record = Vec::new();
     for (index, request) in requests().enumerate() {
         let (request, outcome) = &*request?;
-        if index < all - count {
+        if index < skipped {
             continue;
         }
-        let answer = outcome.answer.as_deref().unwrap_or_default();
-        record.clear();
-        record.put_slice(&request.to_bytes());
-        put_position(&mut record, &outcome.position);
-        record.put_u64_le(outcome.at_ms);
-        record.put_u32_le(u32::try_from(answer.len()).expect("bounded by ANSWER_BYTES_MAX"));
-        record.put_slice(answer);
-        put(&record)?;
+        let list = (index == skipped && lists > 0).then(|| digests[skipped..].as_flattened());
+        for answer in once(outcome.answer.as_deref().unwrap_or_default()).chain(list) {
+            record.clear();
+            record.put_slice(&request.to_bytes());
+            put_position(&mut record, &outcome.position);
+            record.put_u64_le(outcome.at_ms);
+            record.put_u32_le(u32::try_from(answer.len()).expect("answers have a limit"));
+            put(&record)?;
+            put(answer)?;
+        }
     }
     to.write_all(&crc.finalize().to_le_bytes())?;
     to.flush()
@@ -90,14 +99,14 @@ pub(super) fn decode(
     get(&mut head)?;
     let count = (&head[MAGIC.len()..]).get_u32_le() as usize;
     demand(head.starts_with(MAGIC) && count <= COUNT_MAX)?;
-    for _ in 0..count {
+    let mut records = (0..count).map(|_| -> io::Result<Request> {
         let (mut record, mut request) = ([0; RECORD_BYTES], [0; 16]);
         get(&mut record)?;
         let mut record = &record[..];
         record.copy_to_slice(&mut request);
         let (position, at_ms) = (get_position(&mut record), record.get_u64_le());
         let length = record.get_u32_le() as usize;
-        demand(length <= ANSWERS_BYTES_MAX)?;
+        demand(length <= ANSWERS_AND_DIGESTS_BYTES_MAX)?;
         // Read in steps, so that a corrupt length cannot allocate more memory than the input has bytes.
         let mut answer = Vec::new();
         for start in (0..length).step_by(ANSWER_BYTES_MAX) {
@@ -110,7 +119,17 @@ pub(super) fn decode(
             answer: (length > 0).then(|| answer.into()),
             at_ms,
         };
-        add(RequestId::from_bytes(request), outcome);
+        Ok((RequestId::from_bytes(request), outcome))
+    });
+    let (first, mut second) = (records.next().transpose()?, records.next().transpose()?);
+    let list = second.take_if(|second| first.as_ref().is_some_and(|first| first.0 == second.0));
+    let mut digests = list.and_then(|it| it.1.answer).unwrap_or_default();
+    for record in first.into_iter().chain(second).map(Ok).chain(records) {
+        let (request, outcome) = record?;
+        add(
+            request.with_digest(digests.try_get_u32_le().unwrap_or(0)),
+            outcome,
+        );
     }
     let mut rest = Vec::new();
     from.take(5).read_to_end(&mut rest)?;

@@ -53,11 +53,13 @@ const COUNT_MAX: usize = 1_000_000;
 /// Requests that a database may always keep in memory, even if the node's budget is exhausted.
 const COUNT_GUARANTEED: usize = 1024;
 /// The memory that a request takes, without its answer.
-const REQUEST_BYTES: usize = 130;
+const REQUEST_BYTES: usize = 144;
 /// The most requests in one spilled batch. Looking up one of them reads the whole batch.
 const PART_COUNT_MAX: usize = 16 << 10;
 /// Bytes of answers kept per database.
-const ANSWERS_BYTES_MAX: usize = 32 << 20;
+const ANSWERS_BYTES_MAX: usize = 28 << 20;
+/// Bytes of answers and digests in an encoded table.
+const ANSWERS_AND_DIGESTS_BYTES_MAX: usize = 32 << 20;
 /// Bytes of answers that a database may always keep, even if the node's budget is exhausted.
 const ANSWERS_BYTES_GUARANTEED: usize = 64 << 10;
 /// The age at which a request is evicted.
@@ -71,7 +73,7 @@ const FILE: &str = "requests";
 const FETCHED_FILE: &str = "requests-fetched";
 /// The maximum size of an encoded request table.
 pub const TABLE_BYTES_MAX: usize =
-    MAGIC.len() + 4 + COUNT_MAX * RECORD_BYTES + ANSWERS_BYTES_MAX + 4;
+    MAGIC.len() + 4 + COUNT_MAX * RECORD_BYTES + ANSWERS_AND_DIGESTS_BYTES_MAX + 4;
 
 /// Replaces the local request table with the one fetched from a peer, which [`TableSnapshot::keep_fetched`] stored.
 ///
@@ -262,10 +264,10 @@ impl RequestTable {
         self.saved = end;
     }
 
-    /// Returns the outcome of an earlier try of the request. Blocks if the request was spilled to a file.
-    pub fn get(&self, request: &RequestId) -> io::Result<Option<CommittedRequest>> {
+    /// Returns the request that was committed under this id. Blocks if that was spilled to a file.
+    pub fn get(&self, request: &RequestId) -> io::Result<Option<(RequestId, CommittedRequest)>> {
         if let Some(number) = self.numbers.get(request) {
-            return Ok(Some(self.order[*number].1.clone()));
+            return Ok(Some(self.order[*number].clone()));
         }
         spill::find(&self.spilled, request)
     }
@@ -275,7 +277,8 @@ impl RequestTable {
         let count = self.order.numbers().end - self.first_number();
         let oldest = self.spilled.front();
         let span_ms = oldest.map_or(self.age_ms, |part| self.elapsed_ms - part.before_ms);
-        (count >= COUNT_MAX).then(|| Duration::from_millis(span_ms))
+        // A full table loses one request when it is encoded, to make room for the digests.
+        (count + 1 >= COUNT_MAX).then(|| Duration::from_millis(span_ms))
     }
 
     /// Returns a table that is full of placeholders from the time `at_ms`. It spares a test a million writes.

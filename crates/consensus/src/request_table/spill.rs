@@ -136,11 +136,11 @@ impl SpilledBatch {
 pub(super) fn find(
     parts: &VecDeque<Arc<SpilledBatch>>,
     request: &RequestId,
-) -> io::Result<Option<CommittedRequest>> {
+) -> io::Result<Option<Request>> {
     let hash = hash(request);
     for part in parts.iter().filter(|part| part.may_have(hash)) {
-        if let Some((_, outcome)) = part.read()?.into_iter().find(|(it, _)| it == request) {
-            return Ok(Some(outcome));
+        if let Some(found) = part.read()?.into_iter().find(|(it, _)| it == request) {
+            return Ok(Some(found));
         }
     }
     Ok(None)

@@ -121,7 +121,8 @@ fn tables_that_share_little_memory_keep_all_requests_and_their_newest_answers() 
     });
     let (directory, answer) = (TempDir::new().unwrap(), [b' '; 10 << 10]);
     let answered = |table: &RequestTable| {
-        let has_answer = |number: &u64| table.get(&id(*number)).unwrap().unwrap().answer.is_some();
+        let has_answer =
+            |number: &u64| table.get(&id(*number)).unwrap().unwrap().1.answer.is_some();
         Vec::from_iter((0..50).filter(has_answer))
     };
     let [mut first, mut whole] = [open(&directory, &budget), table(0)];
@@ -148,10 +149,10 @@ fn table_read_back_from_its_file_is_the_same() {
     assert!(loaded.order.iter().eq(saved.order.iter()));
     assert_eq!(loaded.numbers, saved.numbers);
     assert_eq!(
-        loaded.get(&id(42)).unwrap().unwrap().answer,
+        loaded.get(&id(42)).unwrap().unwrap().1.answer,
         Some(Bytes::from_static(b"[42]"))
     );
-    assert_eq!(loaded.get(&id(42)).unwrap().unwrap().position, at(43));
+    assert_eq!(loaded.get(&id(42)).unwrap().unwrap().1.position, at(43));
 }
 
 #[test]
@@ -240,8 +241,8 @@ fn oldest_answers_go_before_their_requests() {
         requests.note(&transaction(number, 0, &long));
     }
     assert!(requests.answers_bytes <= ANSWERS_BYTES_MAX);
-    assert_eq!(requests.get(&id(4)).unwrap().unwrap().answer, None);
-    assert!(requests.get(&id(5)).unwrap().unwrap().answer.is_some());
+    assert_eq!(requests.get(&id(4)).unwrap().unwrap().1.answer, None);
+    assert!(requests.get(&id(5)).unwrap().unwrap().1.answer.is_some());
 }
 
 #[test]
@@ -366,5 +367,26 @@ fn requests_stay_in_memory_while_no_temporary_file_can_be_made() {
         requests.add(id(number), outcome(number, 0));
     }
     assert!(requests.order.len() <= COUNT_GUARANTEED);
-    assert_eq!(requests.get(&id(0)).unwrap(), Some(outcome(0, 0)));
+    assert_eq!(requests.get(&id(0)).unwrap(), Some((id(0), outcome(0, 0))));
+}
+
+#[test]
+fn digests_outlast_answers_in_a_table_that_spills_is_saved_and_is_full() {
+    let (directory, budget) = (TempDir::new().unwrap(), no_room_for_requests());
+    let digest = |number: u64| u32::try_from(number % 1000).unwrap();
+    for end in [1, 2, 5000, COUNT_MAX as u64 + 10] {
+        let mut requests = RequestTable::empty(directory.path(), &budget, LocalId::CATALOGUE);
+        for number in 1..=end {
+            requests.add(id(number).with_digest(digest(number)), outcome(number, 0));
+        }
+        requests.save(directory.path()).unwrap();
+        let loaded = open(&directory, &budget);
+        assert_eq!(loaded.span_if_full(), requests.span_if_full());
+        for number in [end.min(12), end.div_ceil(2), end] {
+            for table in [&requests, &loaded] {
+                let (found, kept) = table.get(&id(number)).unwrap().unwrap();
+                assert_eq!((found.digest(), kept), (digest(number), outcome(number, 0)));
+            }
+        }
+    }
 }

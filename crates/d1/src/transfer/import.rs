@@ -279,7 +279,8 @@ async fn run(
     source: Option<SourceFile>,
     job: JobId,
 ) {
-    let (file, request, retry) = (upload.file, upload.request, upload.retry);
+    let (file, retry) = (upload.file, upload.retry);
+    let request = upload.request.for_content(&(etag.0, &source));
     let this_try = Retry {
         age_ms: 0,
         sent_ms: gateway.environment.clock.unix_ms(),

@@ -233,7 +233,11 @@ impl Call<'_> {
         let (gateway, user) = (self.gateway, self.user);
         let statements = std::mem::take(&mut transaction.statements);
         let query = gateway.statistics.identify(&statements[1..]);
-        let request = options.request.map(|chosen| user.request_id(chosen));
+        // The statements may differ at a retry, after a migration or with a newer token.
+        let call = (self.name, String::from_utf8_lossy(&self.arguments));
+        let request = options
+            .request
+            .map(|it| user.request_id(it).for_content(&call));
         let mut execute = self
             .caller
             .statements(database, statements, request, options)?;

@@ -298,13 +298,14 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         if let Some(position) = position.map_err(|_closed| shut_down())?? {
             return Ok(position);
         }
-        self.await_earlier_commit().await?;
+        self.await_earlier_commit(self.name).await?;
         Err(committed_by_earlier_try())
     }
 
     /// Waits for the outcome of a COMMIT that an earlier try proposed. It must not be reported as committed before then.
-    async fn await_earlier_commit(&self) -> Result<(), Failure> {
-        let (name, (answer, written)) = (Some(self.name), oneshot::channel());
+    /// Fails if `name` has the digest of another request than the one with that COMMIT.
+    async fn await_earlier_commit(&self, name: RequestId) -> Result<(), Failure> {
+        let (name, (answer, written)) = (Some(name), oneshot::channel());
         self.handle
             .post(move |writer| _ = writer.write_lock().join_commit(name, answer));
         match timeout_at(self.deadline.expires + GRACE, written).await {
@@ -330,7 +331,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
         };
         let outcome = outcome.map_err(|_closed| shut_down())?;
         if matches!(outcome, StepOutcome::Ended(EndReason::Committed)) {
-            self.await_earlier_commit().await?;
+            self.await_earlier_commit(self.name.with_digest(0)).await?;
         }
         Ok(outcome)
     }

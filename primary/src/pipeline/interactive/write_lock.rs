@@ -341,7 +341,8 @@ impl WriteLock<'_> {
         mut spans: Spans,
     ) -> Option<StepOutcome> {
         if let Err(outcome) = self.count_step(name, number) {
-            let request = matches!(outcome, StepOutcome::Ended(_)).then_some(name);
+            // The baton names the transaction, so it does not matter what else the request has.
+            let request = matches!(outcome, StepOutcome::Ended(_)).then_some(name.with_digest(0));
             return (!self.join_commit(request, answer)).then_some(outcome);
         }
         let Holder::Transaction(holder) = &self.writer.lock.holder else {

@@ -10,7 +10,6 @@ use tokio::time::sleep;
 use super::Client;
 use super::past::bookmark_in;
 use super::requests::{Done, Settled};
-use crate::Violation;
 use crate::action::Action;
 use crate::api::{Answer, ApiError, ApiRequest};
 use crate::credentials::{NAMES_WITH_APP, OWNER, name, user};
@@ -19,6 +18,7 @@ use crate::entrance::{Entrance, KEYS_OFF, Reply, rows};
 use crate::journal::InFlight;
 use crate::judge::{Rows, SCHEMA, Session};
 use crate::sql::{self, TOUCH, Topic, VACUUM};
+use crate::{Violation, ensure};
 
 /// Settings of a connection that change what a statement does. Only libSQL's protocol keeps them.
 const SETTINGS: [&str; 3] = [
@@ -269,6 +269,7 @@ impl<'a> Client<'a> {
     /// The cluster remembers no id of a request that has failed or changed nothing. So if an earlier try is still on its way, it may
     /// run later, in another state. To rule that out, the client uses the id up with a transaction that always writes.
     /// It often does so as soon as a try is in doubt, like a client that gives up.
+    /// Sometimes it also tries an id that is known to be used, which must be refused.
     async fn commit(
         &self,
         database: &Rc<Database>,
@@ -281,6 +282,7 @@ impl<'a> Client<'a> {
         } else {
             Turn::First
         };
+        let may_reuse = !self.run.cluster.has_old_nodes() && self.random.one_in(6);
         let (outcome, was_in_doubt) = self.send_write(database, way, &work, id, turn).await?;
         let has_written = |it: &Outcome| {
             it.may_write
@@ -289,7 +291,8 @@ impl<'a> Client<'a> {
                     .bookmark
                     .is_some_and(|it| it.claimed().seq.0 > before)
         };
-        if !was_in_doubt || outcome.as_ref().is_some_and(has_written) {
+        let is_used = outcome.as_ref().is_some_and(has_written);
+        if (is_used && !may_reuse) || (!is_used && !was_in_doubt) {
             return Ok(Vec::from_iter(outcome));
         }
         // In libSQL's protocol, the id of a write depends on its place in the request.
@@ -307,6 +310,14 @@ impl<'a> Client<'a> {
         let (fence, _) = self
             .send_write(database, other_way, &fence, id, Turn::Later)
             .await?;
+        if is_used {
+            let result = fence.map(|it| it.reply.result);
+            ensure!(
+                matches!(&result, Some(Err(text)) if text.contains("a new id")),
+                "another write under a used id gets {result:?}"
+            );
+            return Ok(Vec::from_iter(outcome));
+        }
         let is_fence =
             |results: &Vec<Rows>| results.last().is_some_and(|it| it.columns == ["fence"]);
         match fence.filter(|it| it.reply.result.as_ref().is_ok_and(is_fence)) {

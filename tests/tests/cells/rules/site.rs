@@ -293,6 +293,24 @@ impl Subject<'_> {
         }
     }
 
+    /// Makes the route ask for something else from now on.
+    pub(super) fn vary(&mut self) {
+        let (earlier, newest) = (self.fill("{earlier}"), self.fill("{newest}"));
+        self.values.extend([
+            ("sql", "INSERT INTO t VALUES ('other')".to_owned()),
+            ("name", "other".to_owned()),
+            ("new", self.fill("{new}er")),
+            ("earlier", newest),
+            ("newest", earlier),
+        ]);
+        let body = self
+            .column
+            .body
+            .replace("disabled", "auto")
+            .replace("100mb", "200mb");
+        self.column.body = body.replace(r#"{"cell":1}"#, r#"{"cell":0}"#).leak();
+    }
+
     /// Returns all that a route could change.
     pub(super) async fn state(&self) -> Vec<Value> {
         let (site, mut state) = (self.site, Vec::new());
