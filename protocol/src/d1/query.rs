@@ -490,18 +490,13 @@ impl<'de> Visitor<'de> for ParamVisitor<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let exact = self.is_exact();
         let mut blob = Vec::new();
         loop {
-            match seq.next_element_seed(AnyValue(ByteVisitor { exact })) {
+            match seq.next_element_seed(AnyValue(ByteVisitor)) {
                 Ok(Some(Some(byte))) => blob.push(byte),
                 Ok(Some(None)) => {
-                    let want = if exact {
-                        "an integer from 0 to 255"
-                    } else {
-                        "a number"
-                    };
-                    return Err(self.refuse(format!("Byte {} is not {want}", blob.len())));
+                    let at = blob.len();
+                    return Err(self.refuse(format!("Byte {at} is not an integer from 0 to 255")));
                 }
                 Ok(None) => return Ok(Value::Blob(blob)),
                 Err(error) => return Err(error),
@@ -540,9 +535,7 @@ enum Tag {
 }
 
 /// One element of an array that stands for a blob; `None` if it cannot be a byte.
-struct ByteVisitor {
-    exact: bool,
-}
+struct ByteVisitor;
 
 impl<'de> Visitor<'de> for ByteVisitor {
     type Value = Option<u8>;
@@ -552,28 +545,19 @@ impl<'de> Visitor<'de> for ByteVisitor {
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<Self::Value, E> {
-        if self.exact {
-            return Ok(u8::try_from(value).ok());
-        }
-        Ok(Some(value.to_le_bytes()[0]))
+        Ok(u8::try_from(value).ok())
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<Self::Value, E> {
-        // Two's complement: the low byte is the value modulo 256.
-        Ok((!self.exact).then(|| value.to_le_bytes()[0]))
+        Ok(u8::try_from(value).ok())
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Self::Value, E> {
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "whole and below 256 by then"
-        )]
-        Ok((!self.exact).then(|| value.trunc().rem_euclid(256.0) as u8))
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Self::Value, E> {
+        Ok(None)
     }
 
     fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        // JSON encodes NaN as `null`, and JavaScript stores both as 0 in a byte array.
-        Ok((!self.exact).then_some(0))
+        Ok(None)
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<Self::Value, E> {

@@ -156,11 +156,6 @@ fn small_numbers_in_d1_form_are_doubles() {
         (r#""ü\u0000""#, Value::Text("ü\0".to_owned())),
         ("[]", Value::Blob(vec![])),
         ("[0,255]", Value::Blob(vec![0, 255])),
-        (
-            "[256,257,-1,1.9,-1.9,300.5,null]",
-            Value::Blob(vec![0, 1, 255, 1, 255, 44, 0]),
-        ),
-        ("[1e300,18446744073709551615]", Value::Blob(vec![0, 255])),
     ] {
         assert_eq!(parameter(ValueForm::D1, json), Ok(want), "{json}");
     }
@@ -171,6 +166,10 @@ fn small_numbers_in_d1_form_are_doubles() {
         "[[1]]",
         "[{}]",
         "[true]",
+        "[256]",
+        "[-1]",
+        "[0.12]",
+        "[null]",
     ] {
         let text = parameter(ValueForm::D1, json).expect_err(json);
         assert!(
