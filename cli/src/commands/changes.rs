@@ -1,7 +1,8 @@
 //! `tidemark changes` prints the changes of a database as JSON lines, or posts them to a webhook.
 //!
 //! The cursor file stores where the next run resumes. It advances only after a message is delivered, so a crash can repeat changes
-//! but not lose them. On a signal, the command stops between two messages and saves the cursor.
+//! but not lose them. On a signal, the command stops between two messages and saves the cursor. A pipe does not tell what
+//! its reader has handled, so no cursor is kept for one.
 //!
 //! A webhook post that is repeated after a crash must have the same content and id. So its inputs are saved before it is sent: the
 //! bookmark of a snapshot, the end of a `--net` range, and the size limit.
@@ -61,7 +62,7 @@ pub(crate) struct Args {
     /// tidemark (a line for each transaction) or debezium (a line for each row)
     #[arg(long, default_value_t)]
     format: Format,
-    /// Save the cursor here after the output; a cursor in this file wins over --since
+    /// Save the cursor here after the output, which must be no pipe; a cursor in this file wins over --since
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
     /// Post each transaction to this URL instead of printing it
@@ -88,6 +89,11 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     let names = args.tables.iter().flat_map(Tables::names);
     let tables = (!args.tables.is_empty()).then(|| Tables::new(names));
     let tables = tables.transpose().context("--tables")?;
+    ensure!(
+        args.cursor_file.is_none() || args.post.is_some() || !lines::is_pipe()?,
+        "--cursor-file cannot know which lines the reader of a pipe or socket has handled, so the next run could skip changes. \
+         Append the output to a file with >>, use --post, or let the reader store each line's cursor and pass it to --since"
+    );
     let webhook = |url| Webhook::new(url, args.secret_file.as_deref());
     let mut consumer = Consumer {
         webhook: args.post.clone().map(webhook).transpose()?,
@@ -114,12 +120,8 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         outcome = consumer.run(&args, tables) => outcome,
     };
     let cause = outcome.as_ref().err().and_then(|it| it.downcast_ref());
-    if cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
-        // Without a cursor file, a closed pipe (as with `| head`) is not an error.
-        ensure!(
-            consumer.file.is_none(),
-            "the reader closed the pipe; the cursor file may be past lines that it did not handle"
-        );
+    // A reader that has enough, such as `head`, is no error.
+    if consumer.file.is_none() && cause.map(std::io::Error::kind) == Some(ErrorKind::BrokenPipe) {
         return Ok(());
     }
     outcome.and(consumer.save())

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 
 use anyhow::Context as _;
 use serde::Serialize;
@@ -38,6 +38,12 @@ pub(super) fn end_partial_line() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether the lines go to a pipe or a socket, where they are lost if the reader ends.
+pub(super) fn is_pipe() -> io::Result<bool> {
+    let kind = standard_output()?.metadata()?.file_type();
+    Ok(kind.is_fifo() || kind.is_socket())
 }
 
 /// Makes the lines durable, if they go to a file.
