@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use tidemark_client::{CellId, Client, FailureKind, MatchedDatabase, NodeError};
-use tidemark_protocol::pattern::NamePattern;
+use tidemark_protocol::pattern::{NamePattern, is_scratch};
 use tokio::time::{Instant, sleep};
 
 use super::transfer::OutcomeUnknown;
@@ -66,7 +66,7 @@ pub(crate) struct Outcomes<T>(pub(crate) Vec<(MatchedDatabase, Outcome<T>)>);
 
 impl MatchingArgs {
     fn leaves_out(&self, name: &str) -> bool {
-        self.except.iter().any(|it| it.matches(name))
+        self.except.iter().any(|it| it.fits(name))
     }
 }
 
@@ -105,7 +105,7 @@ impl Matching {
         let mut databases = list(client, &pattern).await?;
         let has_matches = !databases.is_empty();
         for except in &args.except {
-            if has_matches && !databases.iter().any(|it| except.matches(&it.name)) {
+            if has_matches && !databases.iter().any(|it| except.fits(&it.name)) {
                 note!("warning: --except '{except}' matches none of the databases of '{pattern}'");
             }
         }
@@ -120,6 +120,29 @@ impl Matching {
             pattern,
             databases,
         })
+    }
+
+    /// Fails if a database is a branch of another in the list, and is named as releases until 0.5.0
+    /// named scratch branches. Only the user knows whether it is a customer.
+    pub(crate) async fn refuse_unmarked_branches(&self) -> anyhow::Result<()> {
+        let by_name =
+            HashMap::<_, _>::from_iter(self.databases.iter().map(|it| (&*it.name, it.uuid)));
+        for MatchedDatabase { name, uuid, .. } in &self.databases {
+            let words = name
+                .match_indices("-agent-")
+                .chain(name.match_indices("-try-"));
+            for parent in words.filter_map(|(at, _)| by_name.get(&name[..at])) {
+                let found = self.client.describe_database(&uuid.to_string()).await;
+                let found = found.with_context(|| format!("look up {name}"))?;
+                ensure!(
+                    found.parent != Some(parent.to_string()) || is_scratch(name),
+                    "{name} is a branch of another database of '{}', and is named like those of an agent or of --try: \
+                     delete it, or add --except {name}. If it is a customer, branch it under another name first",
+                    self.pattern
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Whether `--except` names a database.

@@ -81,6 +81,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let client = args.nodes.client(args.deadline)?;
     let matching = Matching::list(&client, args.pattern.clone(), &args.matching).await?;
+    matching.refuse_unmarked_branches().await?;
     let held = Cell::new(0);
     let ask = async |database: &MatchedDatabase| {
         // Use no session, so that the leader answers. A replica would first have to fetch a copy of each database.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 use tidemark_client::{FailureKind, Past, RestoreChanges};
 use tidemark_protocol::node::{Difference, SchemaChange};
+use tidemark_protocol::pattern::TRIAL_MARK;
 
 use super::apply::{Applied, Migration};
 use super::ledger::Ledger;
@@ -55,9 +56,8 @@ pub(super) async fn run(
     let database = &ledger.name;
     let mut changes = Vec::new();
     if !migrations.is_empty() {
-        // Keep the database's name as the prefix, so that a token for a pattern such as `shop*` covers the branch.
-        let stem = format!("{}-try", stem(database));
-        let tried = try_on_branch(&stem, migrations, recorded, ledger, &args.target).await;
+        let prefix = format!("{}-{TRIAL_MARK}", stem(database));
+        let tried = try_on_branch(&prefix, migrations, recorded, ledger, &args.target).await;
         changes =
             tried.with_context(|| format!("the trial failed, and {database} is unchanged"))?;
     }
@@ -83,15 +83,15 @@ pub(super) fn stem(name: &str) -> &str {
     &name[..name.floor_char_boundary(NAME_BYTES_KEPT)]
 }
 
-/// Makes a branch whose name begins with `stem`, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
+/// Makes a branch whose name begins with `prefix`, tries the migrations, and deletes the branch, also after an error or Ctrl-C.
 pub(super) async fn try_on_branch(
-    stem: &str,
+    prefix: &str,
     migrations: &[Migration],
     recorded: BTreeSet<String>,
     ledger: &Ledger,
     target: &Target,
 ) -> anyhow::Result<Vec<Change>> {
-    let (client, name) = (&ledger.client, format!("{stem}-{:08x}", fastrand::u32(..)));
+    let (client, name) = (&ledger.client, format!("{prefix}{:08x}", fastrand::u32(..)));
     let stop = tidemark_server::stop_token()?;
     // Ctrl-C does not end this wait, because the branch could then appear after its deletion.
     let branch = client.branch_database(&ledger.uuid, &name, None);
@@ -108,6 +108,10 @@ pub(super) async fn try_on_branch(
             tried.await.unwrap_or_else(|| Err(Interrupted.into()))
         }
         Err(error) if error.may_have_happened() => Err(error).with_context(context),
+        Err(error) if error.kind() == Some(FailureKind::Forbidden) => {
+            let rights = format!("--try needs the rights schema and administer on '{prefix}*'");
+            return Err(error).context(rights);
+        }
         Err(error) => return Err(error).with_context(context),
     };
     match progress::with_spinner("deleting the branch", client.delete_database(&name)).await {

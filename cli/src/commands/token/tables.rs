@@ -103,7 +103,7 @@ fn check_no_wider(
         let (pattern, table) = right.split_once(':').unwrap_or((right, &closed[0]));
         let pattern = pattern.parse::<NamePattern>();
         ensure!(
-            !(pattern.is_ok_and(|it| names.iter().any(|name| it.matches(name)))
+            !(pattern.is_ok_and(|it| names.iter().any(|name| it.fits(name)))
                 && closed.contains(&table.to_ascii_lowercase())),
             "'{right}' opens the table {table} of {database}, in spite of --except"
         );

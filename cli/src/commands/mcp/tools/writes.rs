@@ -13,6 +13,7 @@ use tidemark_client::{
 };
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
+use tidemark_protocol::pattern::AGENT_MARK;
 use tidemark_protocol::sql::{Verb, head, statements};
 
 use super::{Answer, Tools, own, read_only, with_differences};
@@ -78,9 +79,8 @@ impl Tools {
             );
         }
         let parent = find_database(&self.client, Some(database)).await?;
-        // The fixed part of the name lets a token cover these branches, and keeps them from taking a name that others will need.
         let label = label.unwrap_or_else(|| format!("{:06x}", fastrand::u32(..1 << 24)));
-        let name = format!("{}-agent-{label}", parent.name);
+        let name = format!("{}-{AGENT_MARK}{label}", parent.name);
         let at = self.past(&parent.uuid, at).await?.map(Past::Bookmark);
         let (client, branches) = (self.client.clone(), Arc::clone(&self.branches));
         // The node finishes a branch even if the call is cancelled, and the agent must then be able to delete it.

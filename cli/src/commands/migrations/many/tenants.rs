@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
 use tidemark_client::{CellId, Client, DatabaseInfo, FailureKind, MatchedDatabase};
-use tidemark_protocol::pattern::{NamePattern, PatternError};
+use tidemark_protocol::pattern::{NamePattern, PatternError, is_scratch};
 
 use crate::commands::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::commands::sizes;
@@ -103,6 +103,7 @@ impl Tenants {
             None => None,
         };
         let mut matching = Matching::list_or_none(client, pattern, &args.matching).await?;
+        matching.refuse_unmarked_branches().await?;
         let matched = matching.databases.len();
         match &template {
             _ if matched > 0 => {}
@@ -260,6 +261,7 @@ async fn refuse_copies(matching: &Matching, template: &MatchedDatabase) -> anyho
         .context("list the databases")?
     {
         if other.uuid == uuid
+            || is_scratch(&other.name)
             || matching.pattern.matches(&other.name)
             || matching.is_left_out(&other.name)
         {

@@ -6,6 +6,7 @@ use std::io::Write as _;
 use anyhow::{bail, ensure};
 use serde_json::json;
 use tidemark_client::MatchedDatabase;
+use tidemark_protocol::pattern::TRIAL_MARK;
 
 use super::list::{Group, groups};
 use super::{BulkMigrator, Inspection};
@@ -34,10 +35,9 @@ impl BulkMigrator<'_> {
                     ledger, planned, ..
                 } = self.inspect(database, false).await?;
                 let (migrations, recorded) = (&planned.migrations, planned.plan.recorded());
-                // With this prefix the branch is unlikely to match the pattern, so other commands leave it alone.
-                let stem = format!("try-{}", trial::stem(name));
+                let prefix = format!("{TRIAL_MARK}{}-", trial::stem(name));
                 let changes =
-                    trial::try_on_branch(&stem, migrations, recorded, &ledger, &self.args.target)
+                    trial::try_on_branch(&prefix, migrations, recorded, &ledger, &self.args.target)
                         .await?;
                 anyhow::Ok((
                     Vec::from_iter(migrations.iter().map(|it| it.name.clone())),
