@@ -274,7 +274,9 @@ fn detect_delimiter<'t>(
             let [best, other] = [&best, &other].map(|sample| sample.start.dialect.delimiter);
             if best != b'\t' {
                 let [best, other] = [best, other].map(char::from);
-                bail!("the cells may end at {best:?} or at {other:?}: say which with --delimiter");
+                bail!(
+                    "the cells of the file may end at {best:?} or at {other:?}: say which with --delimiter"
+                );
             }
         }
         return Ok(best);

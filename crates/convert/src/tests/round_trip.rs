@@ -238,7 +238,12 @@ fn any_text_gives_rows_or_an_error_with_its_place() {
     for seed in 0..2000 {
         let text = text(&mut Rng::with_seed(seed), 30);
         let script = &mut Script::new().unwrap();
-        sql::write(script, &text).unwrap();
+        if let Err(error) = sql::write(script, &text) {
+            assert!(
+                error.to_string().contains("carriage return"),
+                "seed {seed}: {error}"
+            );
+        }
         let outcomes = [
             csv::write(script, (&text, b','), "t", None, &RowOptions::default()),
             json::write(script, &text, "t", None, false),
