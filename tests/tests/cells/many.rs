@@ -8,11 +8,13 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Seed};
+use tidemark_protocol::Right;
+use tidemark_tests::{Api, Cells, Claims, Seed};
 
 use crate::names::{listed, send};
 use crate::node_program;
 use crate::project::Project;
+use crate::service::{Service, ask};
 
 const INIT: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, plan TEXT);
     CREATE TABLE ran (file TEXT); INSERT INTO ran VALUES ('init');";
@@ -385,4 +387,96 @@ async fn a_query_gives_the_rows_of_all_databases_or_none() {
         "no rows are printed, because only 2 of 5 databases",
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scratch_branch_is_no_customer_for_commands_or_tokens() {
+    // One cell lists from its catalogue, and several from the registry.
+    for regions in [&[("ENAM", 1)][..], &[("ENAM", 1), ("WEUR", 1)]] {
+        let service = Service::start(regions).await;
+        let (home, root) = (&service.cells.voters[0][0], &*service.root);
+        let post = async |token: &str, path: &str, body: Value| {
+            ask(home, token, &format!("POST {path}"), body).await.status
+        };
+        let named = |name: &str| json!({ "name": name });
+        let select = || json!({ "sql": "SELECT 1" });
+        let token_for = |branches: &str| {
+            let rights = [
+                (Right::Read, "t-*"),
+                (Right::Schema, branches),
+                (Right::Administer, branches),
+            ];
+            service.key.sign(&Claims {
+                tidemark: Some(
+                    rights
+                        .map(|(right, it)| (right, vec![it.to_owned()]))
+                        .into(),
+                ),
+                ..Claims::default()
+            })
+        };
+        for name in ["t-1", "t-1-agent-smith"] {
+            assert_eq!(post(root, "~/template/branch", named(name)).await, 200);
+        }
+        assert_eq!(post(root, "~", named("t-2-agent--a")).await, 400);
+        let agent = token_for("t-1-agent-*");
+        assert_eq!(
+            post(&agent, "~/t-1/branch", named("t-1-agent--a")).await,
+            200
+        );
+        assert_eq!(post(&agent, "~/t-1-agent--a/query", select()).await, 200);
+        assert_eq!(
+            post(&service.tenant, "~/t-1-agent--a/query", select()).await,
+            403
+        );
+        assert_eq!(
+            post(&service.tenant, "~/t-1-agent-smith/query", select()).await,
+            200
+        );
+
+        let project = Project::new(home);
+        let count = [
+            "SELECT 1",
+            "--combine",
+            "SELECT count(*) AS n FROM results",
+            "--mode",
+            "csv",
+            "--token",
+            root,
+        ];
+        for (line, expected) in [
+            ("query t-*", "2"),
+            ("query *", "3"),
+            ("query *-agent--*", "1"),
+        ] {
+            let ran = project.ok(line, &count).await;
+            assert_eq!(ran.out.lines().last(), Some(expected), "{line}");
+        }
+
+        project.add("1_init.sql", INIT);
+        for (target, branches) in [("t-1", "t-1-try-*"), ("t-*", "try-*")] {
+            let line = format!("migrations apply {target} --try --token");
+            project.ok(&line, &[&token_for(branches)]).await;
+            let ran = project.fails(&line, &[&token_for("t*")]).await;
+            assert!((ran.out + &ran.err).contains("--try needs the rights"));
+        }
+
+        // Earlier releases named an agent's branch like this.
+        assert_eq!(
+            post(root, "~/t-1/branch", named("t-1-agent-old")).await,
+            200
+        );
+        for (line, more) in [
+            ("query t-*", &count[..]),
+            ("migrations apply t-*", &["--token", root]),
+        ] {
+            let ran = project.fails(line, more).await;
+            assert!(ran.err.contains("--except t-1-agent-old"), "{ran:?}");
+            project
+                .ok(&format!("{line} --except t-1-agent-old"), more)
+                .await;
+        }
+        let deleted = ask(home, &agent, "DELETE ~/t-1-agent--a", Value::Null).await;
+        assert_eq!(deleted.status, 200);
+    }
 }

@@ -1,5 +1,7 @@
 //! The Rust client, `tidemark changes` and the shell's `.watch`, against real nodes.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -45,6 +47,39 @@ fn saved(folder: &Path) -> String {
     text.unwrap_or_default().trim().to_owned()
 }
 
+fn command<'w>(node: &Node, folder: &Path, words: impl IntoIterator<Item = &'w str>) -> Command {
+    let mut command = Command::new(node_program());
+    command.args(words).args(["--url", &node.url()]);
+    command.env("TIDEMARK_WEBHOOK_SECRET", "A".repeat(32));
+    command.current_dir(folder).kill_on_drop(true);
+    command.stdin(Stdio::null());
+    command
+}
+
+/// Starts a command whose output is appended to the file `out`.
+fn append(node: &Node, folder: &Path, words: &str) -> Child {
+    let mut options = std::fs::File::options();
+    let out = options.create(true).append(true).open(folder.join("out"));
+    let mut command = command(node, folder, words.split_whitespace());
+    command.stdout(out.expect("open the file"));
+    command.spawn().expect("start the program")
+}
+
+/// Returns the whole lines of the file `out`.
+fn appended(folder: &Path) -> Vec<Json> {
+    let text = std::fs::read_to_string(folder.join("out")).expect("read the file");
+    let lines = text.split_inclusive('\n').filter(|it| it.ends_with('\n'));
+    lines.map(|it| it.parse().expect("JSON")).collect()
+}
+
+/// Runs a command to its end, and returns what it has printed into a new file `out`.
+async fn batch(node: &Node, folder: &Path, words: &str) -> Vec<Json> {
+    std::fs::write(folder.join("out"), "").expect("empty the file");
+    let status = soon(append(node, folder, words).wait()).await;
+    assert!(status.expect("its end").success(), "{words}");
+    appended(folder)
+}
+
 struct Running {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -52,11 +87,8 @@ struct Running {
 
 impl Running {
     fn start<'w>(node: &Node, folder: &Path, words: impl IntoIterator<Item = &'w str>) -> Self {
-        let mut command = Command::new(node_program());
-        command.args(words).args(["--url", &node.url()]);
-        command.env("TIDEMARK_WEBHOOK_SECRET", "A".repeat(32));
-        command.current_dir(folder).kill_on_drop(true);
-        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut command = command(node, folder, words);
+        command.stdout(Stdio::piped());
         let mut process = command.spawn().expect("start the program");
         let lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
         Self { process, lines }
@@ -65,10 +97,6 @@ impl Running {
     async fn line(&mut self) -> Json {
         let line = soon(self.lines.next_line()).await.expect("read the pipe");
         serde_json::from_str(&line.expect("a line")).expect("JSON")
-    }
-
-    fn interrupt(&self) {
-        signal(self.process.id().expect("it runs"), "INT");
     }
 
     /// Expects no more lines, and returns the exit code.
@@ -154,27 +182,36 @@ async fn command_continues_across_restarts_of_the_node_and_of_itself() {
     let start = |node: &Node, words: &str| Running::start(node, folder.path(), words.split(' '));
     let first = write(&database, "INSERT INTO t VALUES (1, 1.0)").await;
     let follow = "changes --since snapshot --tables t --cursor-file cursor";
-    let mut running = start(&cluster.primary, follow);
+    let mut process = append(&cluster.primary, folder.path(), follow);
+    let line = async |at| {
+        wait::soon("a line", async || {
+            appended(folder.path()).into_iter().nth(at)
+        })
+        .await
+    };
     assert_eq!(
-        running.line().await["changes"][1]["after"],
+        line(0).await["changes"][1]["after"],
         json!({"id": 1, "v": 1.0})
     );
     cluster.primary.kill_and_restart().await;
     let second = write(&database, "UPDATE t SET v = 2").await;
-    assert_eq!(running.line().await["cursor"], second);
-    running.interrupt();
-    assert_eq!(running.end().await, Some(0));
+    assert_eq!(line(1).await["cursor"], second);
+    signal(process.id().expect("it runs"), "INT");
+    assert!(soon(process.wait()).await.expect("its end").success());
+    assert_eq!(appended(folder.path()).len(), 2);
     assert_eq!(saved(folder.path()), second);
 
     let third = write(&database, "UPDATE t SET v = 3; INSERT INTO t VALUES (2, 0)").await;
     let last = write(&database, "INSERT INTO other VALUES (1)").await;
     let node = &cluster.primary;
     let catch_up = format!("{follow} --until now");
-    let mut running = start(node, &catch_up);
-    assert_eq!(running.line().await["cursor"], third);
-    assert_eq!(running.end().await, Some(0));
+    let lines = batch(node, folder.path(), &catch_up).await;
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|it| &it["cursor"])),
+        [&json!(third)]
+    );
     assert_eq!(saved(folder.path()), last);
-    assert_eq!(start(node, &catch_up).end().await, Some(0));
+    assert!(batch(node, folder.path(), &catch_up).await.is_empty());
 
     let net = format!("changes --since {first} --until {third} --net --format debezium");
     let mut running = start(node, &net);
@@ -201,18 +238,19 @@ async fn interrupted_net_change_is_finished_first_and_on_a_new_line() {
     let large = "INSERT INTO t SELECT value, zeroblob(800000) FROM json_each('[1,2,3,4,5,6,7,8]')";
     let end = write(&database, large).await;
     let words = format!("changes --since {since} --until now --net --cursor-file cursor");
-    let mut running = Running::start(&cluster.primary, folder.path(), words.split(' '));
-    running.line().await;
-    // The second part does not fit the pipe, so the command cannot get further.
-    running.interrupt();
-    let mut parts = 1;
-    while soon(running.lines.next_line())
-        .await
-        .expect("read the pipe")
-        .is_some()
-    {
-        parts += 1;
-    }
+    // A receiver takes the first of the eight parts, and ends the run at the second.
+    let receive = |body: String| async move {
+        let part: Json = body.parse().expect("JSON");
+        match part["changes"][0]["key"]["id"] == 1 {
+            true => StatusCode::OK,
+            false => StatusCode::GONE,
+        }
+    };
+    let post = format!(
+        "{words} --post {}",
+        serve(Router::new().fallback(receive)).await
+    );
+    let running = Running::start(&cluster.primary, folder.path(), post.split(' '));
     assert_eq!(running.end().await, Some(1));
     assert!(saved(folder.path()).ends_with(&format!(" until {end}")));
 
@@ -220,42 +258,36 @@ async fn interrupted_net_change_is_finished_first_and_on_a_new_line() {
     let path = folder.path().join("out");
     std::fs::write(&path, "{\"cut").expect("write the file");
     for _ in 0..2 {
-        let out = std::fs::File::options().append(true).open(&path);
-        let mut command = Command::new(node_program());
-        command
-            .args(words.split(' '))
-            .args(["--url", &cluster.primary.url()]);
-        command
-            .current_dir(folder.path())
-            .stdout(out.expect("open the file"));
-        assert!(soon(command.status()).await.expect("its end").success());
+        let status = soon(append(&cluster.primary, folder.path(), &words).wait()).await;
+        assert!(status.expect("its end").success());
     }
     let text = std::fs::read_to_string(&path).expect("read the file");
     let bookmark = |line| serde_json::from_str::<Json>(line).expect("JSON")["bookmark"].take();
-    let expected = [vec![end; 8 - parts], vec![last.clone()]].concat();
+    let expected = [vec![end; 7], vec![last.clone()]].concat();
     assert_eq!(Vec::from_iter(text.lines().skip(1).map(bookmark)), expected);
     assert_eq!(saved(folder.path()), last);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closed_pipe_ends_the_command_and_the_cursor_stays_behind() {
-    let (cluster, database, folder) = shop().await;
-    let start = |words: &str| Running::start(&cluster.primary, folder.path(), words.split(' '));
-    let mut running = start("changes --since snapshot");
+async fn closed_pipe_ends_the_command_and_no_cursor_is_kept_for_a_pipe_or_socket() {
+    let (cluster, _database, folder) = shop().await;
+    let (node, folder) = (&cluster.primary, folder.path());
+    let mut running = Running::start(node, folder, ["changes", "--since", "snapshot"]);
     running.line().await;
     assert_eq!(running.close_pipe().await, Some(0));
 
-    let mut running = start("changes --since snapshot --cursor-file cursor");
-    let before = running.line().await["cursor"].clone();
-    let is_saved = async || (before == saved(folder.path())).then_some(());
-    wait::soon("the cursor is saved", is_saved).await;
-    // The line does not fit the pipe, so its output begins and never ends.
-    write(&database, "INSERT INTO t VALUES (1, zeroblob(1000000))").await;
-    soon(running.lines.get_mut().fill_buf())
-        .await
-        .expect("read the pipe");
-    assert_eq!(running.close_pipe().await, Some(1));
-    assert_eq!(before, saved(folder.path()));
+    let (socket, _reader) = UnixStream::pair().expect("two sockets");
+    for out in [Stdio::piped(), OwnedFd::from(socket).into()] {
+        let words = "changes --since snapshot --until now --cursor-file cursor";
+        let mut command = command(node, folder, words.split(' '));
+        let process = command.stdout(out).stderr(Stdio::piped()).spawn();
+        let output = soon(process.expect("start the program").wait_with_output()).await;
+        let output = output.expect("its end");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains("Append the output to a file"), "{said}");
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+        assert_eq!(saved(folder), "");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -320,11 +352,16 @@ async fn receiver(bytes_max: usize) -> (String, Accepted) {
         sender.send((id, body)).expect("the test");
         StatusCode::NO_CONTENT
     };
+    (serve(Router::new().fallback(receive)).await, accepted)
+}
+
+/// Starts a server, and returns its URL.
+async fn serve(router: Router) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("its address"));
-    tokio::spawn(axum::serve(listener, Router::new().fallback(receive)).into_future());
-    (url, accepted)
+    tokio::spawn(axum::serve(listener, router).into_future());
+    url
 }
 
 fn drain(accepted: &mut Accepted) -> Vec<(String, Json)> {
@@ -461,16 +498,10 @@ async fn table_that_is_added_to_a_cursor_file_gets_its_rows_once() {
     let (cluster, database, folder) = shop().await;
     let follow = async |tables: &str| {
         let words = format!("changes --since snapshot --until now --cursor-file cursor {tables}");
-        let words = Vec::from_iter(words.split_whitespace());
-        let output = cluster.primary.command(folder.path(), &words).await;
-        assert!(output.status.success(), "{output:?}");
-        let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Json>();
-        let changes = messages.flat_map(|it| {
-            it.expect("JSON")["changes"]
-                .as_array()
-                .cloned()
-                .expect("changes")
-        });
+        let messages = batch(&cluster.primary, folder.path(), &words).await;
+        let changes = messages
+            .iter()
+            .flat_map(|it| it["changes"].as_array().expect("changes"));
         let words = changes.map(|it| format!("{} {}", it["op"], it["table"]).replace('"', ""));
         Vec::from_iter(words).join(", ")
     };

@@ -170,7 +170,7 @@ impl Tools {
 
     async fn run(&self, call: Call) -> anyhow::Result<String> {
         match call {
-            Call::Databases { pattern } => self.databases(pattern.as_deref().unwrap_or("*")).await,
+            Call::Databases { pattern } => self.databases(pattern).await,
             Call::Schema {
                 database,
                 table,
@@ -211,10 +211,11 @@ impl Tools {
         }
     }
 
-    async fn databases(&self, pattern: &str) -> anyhow::Result<String> {
-        let pattern: NamePattern = pattern.parse().context("pattern")?;
+    async fn databases(&self, pattern: Option<String>) -> anyhow::Result<String> {
+        let pattern = pattern.map(|it| it.parse::<NamePattern>());
+        let pattern = pattern.transpose().context("pattern")?;
         let mut all = self.client.list_databases().await?;
-        all.retain(|it| pattern.matches(&it.name));
+        all.retain(|it| pattern.as_ref().is_none_or(|own| own.matches(&it.name)));
         let mut answer = Answer::default();
         answer.say(format!("Databases found: {}.", all.len()));
         for it in &all {

@@ -49,13 +49,13 @@ await sql(
 );
 await sql("shop", "DELETE FROM orders WHERE id = 500");
 await sql("shop", "DELETE FROM orders WHERE id > 0.5 * 600");
-await api("POST", "/shop/branch", { name: "shop-agent-foreign" });
-const others = ["shop", "shop-agent-foreign"];
+await api("POST", "/shop/branch", { name: "shop-agent--foreign" });
+const others = ["shop", "shop-agent--foreign"];
 const untouched = await Promise.all(others.map(stateOf));
 
 // The handshake of the versions until 2025.
 const { client, attempt, ok, refused } = await start({});
-const [database, branch] = ["shop", "shop-agent-a"];
+const [database, branch] = ["shop", "shop-agent--a"];
 await ok("databases", {}, '"name":"shop"', '"writable":false');
 await ok("schema", { database, table: "ORDERS" }, "CREATE TABLE orders", "found: 1.");
 const names = await ok("query", { database, sql: "SELECT name, x'00', 1 << 62 FROM customers WHERE id = ?", params: [1] }, "4611686018427387904");
@@ -72,9 +72,11 @@ await assert.rejects(attempt("drop_everything", {}), /no tool/);
 
 const many = await Promise.all(Array.from({ length: 13 }, (_, at) => attempt("branch", { database, label: `n${at}` })));
 assert.equal(many.filter((it) => !it.isError).length, 10);
-for (const [at, it] of many.entries()) if (!it.isError) await ok("delete_branch", { database: `shop-agent-n${at}` });
+for (const [at, it] of many.entries()) if (!it.isError) await ok("delete_branch", { database: `shop-agent--n${at}` });
 
 await ok("branch", { database, label: "a" }, branch);
+await ok("databases", {}, branch);
+await ok("databases", { pattern: "shop*" }, "found: 1.");
 const rebuild = `CREATE TABLE new (id INTEGER PRIMARY KEY, name TEXT NOT NULL); INSERT INTO new SELECT * FROM customers;
   DROP TABLE customers; ALTER TABLE new RENAME TO customers; UPDATE customers SET name = 'Ada' WHERE id = 1`;
 const migrated = await ok("migrate", { database: branch, sql: rebuild }, "Objects that differ: 2.", '"updated":1');
@@ -177,7 +179,7 @@ untouched.push(await stateOf(branch));
 let state = Number(seed);
 const pick = (choices) => choices[Math.floor(((state = (state * 48271 + 1) % 2147483647) / 2147483647) * choices.length)];
 const { tools } = await client.listTools();
-const databases = [...others, ...untouched.map(([it]) => it.uuid), "shop-agent-b", "shop-agent-b", "SHOP", "shop/../shop"];
+const databases = [...others, ...untouched.map(([it]) => it.uuid), "shop-agent--b", "shop-agent--b", "SHOP", "shop/../shop"];
 const moments = ["1.1", "now", undefined, undefined];
 const choices = {
   database: databases,
@@ -208,7 +210,7 @@ for (const name of ["query", "plan", "migrate"]) {
   for (const text of choices.sql) await attempt(name, { database, sql: text });
 }
 await ok("branch", { database, label: "b" });
-for (const select of choices.sql) await attempt("copy_rows", { database: "shop-agent-b", from_database: database, select, write: "SELECT ?" });
+for (const select of choices.sql) await attempt("copy_rows", { database: "shop-agent--b", from_database: database, select, write: "SELECT ?" });
 for (let step = 0; step < 300; step++) {
   const { name, inputSchema } = pick(tools);
   const given = Object.keys(inputSchema.properties).filter((it) => it in choices);
@@ -239,31 +241,31 @@ const back = { at: "1.1", select: "SELECT id, total FROM sums", write: "INSERT I
 const overwritten = (text) => data(text).filter((it) => it.overwritten).map((it) => [it.key.id, it.written_in]);
 const lost = [[2, "1.4"], [4, "1.5"]];
 for (const label of ["a", "b"]) await first.ok("branch", { database: "books", label });
-const trial = { ...back, database: "books-agent-a", from_database: "books" };
+const trial = { ...back, database: "books-agent--a", from_database: "books" };
 assert.deepEqual(overwritten(await first.ok("copy_rows", trial, "would overwrite in the parent: 4.")), lost);
-const careful = { ...trial, database: "books-agent-b", write: "UPDATE sums SET total = ?2 WHERE id = ?1 AND total = 0" };
+const careful = { ...trial, database: "books-agent--b", write: "UPDATE sums SET total = ?2 WHERE id = ?1 AND total = 0" };
 assert.deepEqual(overwritten(await first.ok("copy_rows", careful, "in the parent: 2.", "in their tables: 0.")), []);
 assert.deepEqual(overwritten(await first.ok("copy_rows", { ...back, database: "books" }, "it overwrote: 4.", "in their tables: 2.")), lost);
-await first.ok("copy_rows", { ...back, database: "books", from_database: "books-agent-a" }, "could not be checked");
+await first.ok("copy_rows", { ...back, database: "books", from_database: "books-agent--a" }, "could not be checked");
 const undo = { database: "books", transaction: "1.2" };
 const previewed = (await first.ok("revert", undo, "nothing was changed", "would change: 1.")).match(/previewed: (\S+)/)[1];
 await first.ok("revert", { ...undo, previewed }, "deleted 1 row");
 await first.client.close();
 
 // After a restart the branches are still the agent's, but neither their names nor another token make a database its own.
-await api("DELETE", "/books-agent-b");
-await api("POST", "/books/branch", { name: "books-agent-b" });
+await api("DELETE", "/books-agent--b");
+await api("POST", "/books/branch", { name: "books-agent--b" });
 const [second, stranger] = [await start({}), await start({}, "--token", "the-token-of-another-agent")];
-for (const [agent, database] of [[stranger, "books-agent-a"], [second, "books-agent-b"], [second, "books"]]) {
+for (const [agent, database] of [[stranger, "books-agent--a"], [second, "books-agent--b"], [second, "books"]]) {
   await agent.refused("migrate", { database, sql: "DELETE FROM sums" }, "only branches that you have made");
   await agent.refused("delete_branch", { database }, "no branch that you have made");
 }
-await second.ok("migrate", { database: "books-agent-a", sql: "DELETE FROM sums" });
-await second.ok("delete_branch", { database: "books-agent-a" });
+await second.ok("migrate", { database: "books-agent--a", sql: "DELETE FROM sums" });
+await second.ok("delete_branch", { database: "books-agent--a" });
 
 // Branches that the user has deleted do not count against the limit.
 for (let step = 0; step < 11; step++) {
   await stranger.ok("branch", { database: "books", label: "c" });
-  await api("DELETE", "/books-agent-c");
+  await api("DELETE", "/books-agent--c");
 }
 await Promise.all([second.client.close(), stranger.client.close()]);

@@ -62,7 +62,7 @@ onRequest = async (from) => {
 send(call("branch", "branch", { label: "a" }));
 await cancelled.promise;
 await ask(call(1, "branch", { label: "b" }));
-await ask(call(2, "delete_branch", { database: "shop-agent-a" }));
+await ask(call(2, "delete_branch", { database: "shop-agent--a" }));
 
 server.stdin.end();
 assert.deepEqual(await lines.next(), { done: true, value: undefined });

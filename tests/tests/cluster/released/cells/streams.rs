@@ -46,7 +46,13 @@ pub(super) fn follow(kept: &Kept<'_>, node: &Node) -> Vec<Value> {
         "traveller",
     ];
     let range = ["--cursor-file", "traveller.cursor", "--until", "now"];
-    changes(&kept.run(&[&["changes"], &access[..], &range].concat()))
+    let out = tempfile::NamedTempFile::new().expect("a file");
+    let mut command = std::process::Command::new(crate::node_program());
+    command.current_dir(kept.0).arg("changes");
+    command.args(access).args(range);
+    let status = command.stdout(out.reopen().expect("open it")).status();
+    assert!(status.expect("run the program").success());
+    changes(&std::fs::read_to_string(out).expect("read the file"))
 }
 
 /// Lists each change with the state that it leads to. Where a node cuts parts, and `ts_ms`, are no part of the format.
