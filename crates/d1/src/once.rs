@@ -7,7 +7,7 @@ use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::failure_texts::request_id_reused;
 use tidemark_protocol::node::{FirstAnswer, Outcome, Restored};
-use tidemark_protocol::{DatabaseId, Failure, RequestId};
+use tidemark_protocol::{Failure, RequestId};
 
 use super::databases::{deleted, info_response};
 use super::time_travel::restored;
@@ -15,9 +15,8 @@ use super::time_travel::restored;
 /// The operation that a request asks for, with the name or UUID of the database.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestKind<'r> {
+    /// Create a database or a branch with this name.
     Create(&'r str),
-    /// Create a branch with this name. The function tells whether the request means this parent.
-    Branch(&'r str, &'r (dyn Fn(DatabaseId) -> bool + Sync)),
     /// Undelete a database, under this name if the request gives one.
     Undelete(Option<&'r str>),
     Edit(&'r str),
@@ -68,11 +67,6 @@ fn replay(
         |database: &str| database == first.name || database.parse().ok() == Some(first.uuid);
     Ok(match (asked, first.outcome) {
         _ if first.request.is_reused_by(request) => return Err(request_id_reused()),
-        (RequestKind::Branch(name, is_parent), Outcome::Created(info))
-            if is_meant(name) && info.parent.is_none_or(is_parent) =>
-        {
-            info_response(info)
-        }
         (RequestKind::Undelete(None), Outcome::Created(info)) => info_response(info),
         (RequestKind::Create(name) | RequestKind::Undelete(Some(name)), Outcome::Created(info))
         | (RequestKind::Edit(name), Outcome::Edited(info))

@@ -310,13 +310,19 @@ pub(crate) async fn branch(call: Call<'_>, body: Body) -> Reply {
         let branch = Operation::Branch(call.require_id(&options)?, at, name.clone());
         caller.change(branch, &options).await.map(info_response)
     };
-    // The parent may have been deleted or moved since the first try.
-    let is_parent = |parent: DatabaseId| match call.gateway.names.name(parent) {
-        Some(known) => known == call.database || call.database.parse() == Ok(parent),
-        None => call.database.parse().ok().is_none_or(|it| parent == it),
+    let work = |mut options: RequestOptions| {
+        // A retry may give the parent's UUID instead of its name. That has no name once it is gone.
+        let names = &call.gateway.names;
+        let known = names.resolve(&call.database).and_then(|it| names.name(it));
+        let is_name = call.database.parse::<DatabaseId>().is_err();
+        let parent = known.or_else(|| is_name.then(|| call.database.clone()));
+        options.request = options.request.map(|id| match &parent {
+            Some(parent) => id.for_content(&(id.digest(), parent)),
+            None => id.with_digest(0),
+        });
+        let asked = RequestKind::Create(name);
+        once(caller, options.request, asked, work(options))
     };
-    let asked = RequestKind::Branch(name, &is_parent);
-    let work = |options: RequestOptions| once(caller, options.request, asked, work(options));
     call.at_leader(Effect::Writes, work).await
 }
 
