@@ -32,7 +32,7 @@ use super::conversion::{implied_source, to_sql};
 use super::link_base::{LinkBase, Purpose};
 use super::report::{self, Kind};
 use super::routing::route_to_leader;
-use super::{JOB_TIMEOUT, encoding, file_name, moved, spawn_job, truncation};
+use super::{JOB_TIMEOUT, encoding, file_name, moved, spawn_job};
 use crate::api::D1Gateway;
 use crate::call::{Call, DatabaseCall, Reply};
 use crate::transfer_state::jobs::{JobId, Stage};
@@ -297,26 +297,7 @@ async fn run(
         given => given,
     };
     let outcome = match source {
-        None => {
-            let warn = |text: &str| {
-                gateway
-                    .transfers
-                    .state
-                    .lock()
-                    .imports
-                    .add_message(job, text)
-            };
-            execute(
-                gateway,
-                caller,
-                database,
-                file,
-                (request, retry),
-                deadline,
-                warn,
-            )
-            .await
-        }
+        None => execute(gateway, caller, database, file, (request, retry), deadline).await,
         Some(source) => {
             convert_and_execute(
                 gateway,
@@ -395,8 +376,7 @@ async fn convert_and_execute(
         state.imports.add_message(job, note);
     }
     let left = deadline.saturating_sub(begun.elapsed());
-    // Discard warnings: the converter's notes already include them.
-    let imported = execute(gateway, caller, database, sql, request, left, |_| ()).await;
+    let imported = execute(gateway, caller, database, sql, request, left).await;
     imported.map_err(|failure| located(&converted, failure))
 }
 
@@ -407,18 +387,10 @@ async fn execute(
     file: Arc<SpoolFile>,
     (request, retry): (RequestId, Option<Retry>),
     deadline: Duration,
-    warn: impl FnOnce(&str),
 ) -> Result<Imported, Failure> {
     let spool = Arc::clone(gateway.transfers.spool()?);
-    let read = spawn_blocking(move || {
-        let (spooled, file) = encoding::ensure_utf_8(file, &spool)?;
-        let warning = truncation::check(&file, spooled.bytes())?;
-        Ok::<_, Failure>((spooled, file, warning))
-    });
-    let (spooled, file, warning) = read.await.expect("reading a file does not panic")?;
-    if let Some(warning) = warning {
-        warn(warning);
-    }
+    let read = spawn_blocking(move || encoding::ensure_utf_8(file, &spool));
+    let (spooled, file) = read.await.expect("reading a file does not panic")?;
     let import = Operation::Import(database, Arc::new(file), None);
     let answer = caller
         .run(import, Deadline::after(deadline), Some(request), retry)

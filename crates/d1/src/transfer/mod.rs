@@ -29,7 +29,6 @@ mod report;
 mod routing;
 #[cfg(test)]
 mod tests;
-mod truncation;
 pub(crate) mod upload;
 
 use std::sync::Arc;

@@ -374,7 +374,7 @@ impl Subject<'_> {
     fn etag(&self) -> String {
         format!(
             "{:032x}",
-            u128::from_be_bytes(Md5::digest(&self.values["sql"]).into())
+            u128::from_be_bytes(Md5::digest(self.values["sql"].clone() + ";").into())
         )
     }
 
@@ -388,7 +388,7 @@ impl Subject<'_> {
         )
         .await;
         if let Some(link) = reply.json["result"]["upload_url"].as_str() {
-            send(link, "PUT ", &[], self.values["sql"].clone()).await;
+            send(link, "PUT ", &[], self.values["sql"].clone() + ";").await;
             let ingest = json!({ "action": "ingest", "etag": etag, "filename": reply.json["result"]["filename"] });
             reply = send(url, &line, headers, ingest.to_string()).await;
         }

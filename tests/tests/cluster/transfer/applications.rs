@@ -114,7 +114,7 @@ async fn the_dump_of_a_replica_loads_again_unless_it_was_cut_off() {
     let import = ["import", "dump.sql", "-d", "copy", "--create"];
     save(text.strip_suffix("COMMIT;\n").expect("a whole dump"));
     let error = fails(node, folder, &import).await;
-    assert!(error.contains("broke off before its COMMIT"), "{error}");
+    assert!(error.contains("a BEGIN without a COMMIT"), "{error}");
     save(&text);
     works(node, folder, &import).await;
     assert_eq!(rows(&api, "copy", found).await, expected);
