@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Query;
-use futures_util::StreamExt;
+use futures_util::stream;
 use serde::{Deserialize, Serialize};
 use tidemark_gateway::access::Caller;
 use tidemark_gateway::http::envelope;
@@ -108,8 +108,15 @@ pub(crate) async fn status(call: Call<'_>, _: Body) -> Reply {
     let Some(after) = status.next.take_if(|_| limit.is_none()) else {
         return Ok(envelope::success(&status, None));
     };
-    let later = async { Ok(caller.later_statuses(after).await) };
-    let later = options.within_deadline(later).await?.map(Ok);
+    // Each page is read when the answer reaches it, so a million databases take little memory.
+    let state = (Arc::clone(gateway), caller.detach(), Some(after));
+    let later = stream::unfold(state, async |(gateway, detached, after)| {
+        let caller = gateway.guard.attach(detached);
+        let page = caller.statuses(Some(after?), PAGE_MAX).await;
+        let after = page.get(PAGE_MAX - 1).map(|(place, _)| *place);
+        let page = page.into_iter().map(|(_, status)| status).collect();
+        Some((Ok(page), (Arc::clone(&gateway), caller.detach(), after)))
+    });
     let first = std::mem::take(&mut status.status.databases);
     Ok(with_databases(&status, first, later))
 }

@@ -1,9 +1,7 @@
 //! Filters the node's lists down to the entries that the caller may see.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
-use futures_util::{Stream, stream};
 use tidemark_protocol::cluster::{ClusterMap, CommitScope};
 use tidemark_protocol::node::{
     DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases, Outcome,
@@ -122,34 +120,6 @@ impl Caller<'_> {
         }
         found.truncate(limit);
         found
-    }
-
-    /// Like [`Self::statuses`], for all databases after `after`. The permissions are checked now. Each piece is read when the stream
-    /// reaches it, so a million databases take little memory.
-    pub async fn later_statuses(
-        &self,
-        after: LocalId,
-    ) -> impl Stream<Item = Vec<DatabaseStatus>> + Send + use<> {
-        let mut allowed = Vec::new();
-        loop {
-            let piece = self
-                .statuses(allowed.last().copied().or(Some(after)), PIECE)
-                .await;
-            allowed.extend(piece.iter().map(|(place, _)| *place));
-            if piece.len() < PIECE {
-                break;
-            }
-        }
-        let state = (Arc::clone(&self.guard.node), allowed, Some(after));
-        stream::unfold(state, async |(node, allowed, after)| {
-            let piece = node.statuses(Some(after?), PIECE).await;
-            let after = piece.get(PIECE - 1).map(|(place, _)| *place);
-            let piece = piece
-                .into_iter()
-                .filter(|(place, _)| allowed.binary_search(place).is_ok());
-            let piece = piece.map(|(_, status)| status).collect();
-            Some((piece, (node, allowed, after)))
-        })
     }
 
     /// Builds the map of the cluster. `url` is this node's URL.
