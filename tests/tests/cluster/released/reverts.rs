@@ -44,6 +44,9 @@ async fn databases_of_the_sixth_release_answer_as_they_did_and_keep_their_settin
             reads_are_kept(node, answers).await;
             double_quoted_strings_are_allowed(node).await;
         }
+        // Unlike those two defaults, drop protection also holds in the databases that exist.
+        let cascade = query("shop", "DROP TABLE customers", &json!(400));
+        examiners[0].query(&cascade, &[]).await;
         old_deletion_is_reverted(root, &nodes[0], &kept).await;
     }
 }
