@@ -15,6 +15,8 @@ use crate::rights::{Right, Rights};
 
 /// The most ancestors that a branch records. The oldest one and the nearest ones are kept.
 const ANCESTORS_MAX: usize = 32;
+/// How long a token's `PRAGMA foreign_keys=OFF` counts for its other connections.
+pub const FOREIGN_KEYS_OFF_MS: u64 = 600_000;
 
 /// The most access to a database that a token can have, unless it has the `administer` permission.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -62,13 +64,28 @@ pub struct Restrictions {
     /// Whether deleting and erasing the database are refused.
     #[serde(skip_serializing_if = "is_default")]
     pub delete_protection: bool,
-    /// Whether a transaction is refused if dropping a table costs rows of another.
+    /// What the owner has chosen, if anything: see [`Self::has_drop_protection`].
     #[serde(skip_serializing_if = "is_default")]
-    pub drop_protection: bool,
+    pub drop_protection: Option<bool>,
     /// End users' tokens that were issued before this time are denied access, because they were for an erased database of the same
     /// name. It is in milliseconds since 1970.
     #[serde(skip_serializing_if = "is_default")]
     pub users_since_ms: u64,
+}
+
+impl Restrictions {
+    /// Whether a transaction is refused if dropping a table costs rows of another.
+    pub fn has_drop_protection(self) -> bool {
+        self.drop_protection != Some(false)
+    }
+
+    /// Returns the form for a database's description, which names each protection that is on.
+    pub(crate) fn described(self) -> Self {
+        Self {
+            drop_protection: self.has_drop_protection().then_some(true),
+            ..self
+        }
+    }
 }
 
 /// What a leader noted when it found a database's file above the size limit. Bounds on the database's growth count from it.
@@ -151,6 +168,13 @@ impl Attributes {
         !self.foreign_keys_off.is_empty() && self.foreign_keys_off.contains_key(&token.to_string())
     }
 
+    /// Whether it lists this token with a PRAGMA that still counts.
+    pub fn has_recent_foreign_keys_off(&self, token: TokenTag, now_ms: u64) -> bool {
+        let is_recent = |at_ms: &u64| now_ms.abs_diff(*at_ms) < FOREIGN_KEYS_OFF_MS;
+        let off = &self.foreign_keys_off;
+        !off.is_empty() && off.get(&token.to_string()).is_some_and(is_recent)
+    }
+
     /// Returns the database that this one began as a branch or a copy of.
     pub fn parent(&self) -> Option<DatabaseId> {
         self.ancestors.last().copied().or(self.template)
@@ -203,6 +227,31 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_stored_false_turns_drop_protection_off() {
+        for (json, is_on) in [
+            ("{}", true),
+            (r#"{"drop_protection":true}"#, true),
+            (r#"{"drop_protection":false}"#, false),
+        ] {
+            let stored: Attributes = serde_json::from_str(json).unwrap();
+            assert_eq!(stored.to_json(), json);
+            let uuid = DatabaseId::from_bytes([1; 16]);
+            for it in [stored.of_branch(uuid), stored.of_undeleted(uuid), stored] {
+                assert_eq!(it.restrictions.has_drop_protection(), is_on, "{json}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_pragma_counts_for_its_token_for_ten_minutes() {
+        let json = r#"{"foreign_keys_off":{"00000001":1000}}"#;
+        let stored: Attributes = serde_json::from_str(json).unwrap();
+        assert!(stored.has_recent_foreign_keys_off(TokenTag(1), 600_999));
+        assert!(!stored.has_recent_foreign_keys_off(TokenTag(1), 601_000));
+        assert!(!stored.has_recent_foreign_keys_off(TokenTag(2), 1000));
+    }
 
     #[test]
     fn long_chain_of_branches_keeps_the_oldest_and_the_nearest_ancestors() {

@@ -30,19 +30,6 @@ pub struct ConnectionState {
 #[display("{_0:08x}")]
 pub struct TokenTag(pub u32);
 
-/// A `PRAGMA foreign_keys` that outlasts its request, as the leader is told of it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ForeignKeysPragma {
-    /// It ends the token's earlier `OFF`.
-    On,
-    /// No table was copied since.
-    Off,
-    /// The request has also written, and so may have copied a table before the leader knew of the PRAGMA.
-    OffWithWrites,
-    /// The text with the PRAGMA was rolled back, so a table that the client takes for copied may not be.
-    OffInFailedText,
-}
-
 /// The values of SQLite's functions of the same names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Counters {

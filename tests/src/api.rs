@@ -164,6 +164,15 @@ impl Api {
             .to_owned()
     }
 
+    /// Turns a database's drop protection off.
+    pub async fn allow_drops(&self, database: &str) {
+        let path = Self::path(database);
+        let body = json!({ "drop_protection": false }).to_string();
+        let reply = self.send(Method::PATCH, &path, &[], body).await;
+        let reply = reply.expect("an answer");
+        assert_eq!(reply.status, 200, "{}", reply.text);
+    }
+
     /// A query of one text of SQL.
     pub fn query(&self, database: &str, sql: &str) -> Query {
         self.query_body(database, json!({ "sql": sql }))

@@ -213,7 +213,7 @@ pub fn set_delete_protection(database: LocalId, is_protected: bool) -> [Statemen
 
 /// Returns the statements that turn a database's drop protection on or off.
 pub fn set_drop_protection(database: LocalId, is_protected: bool) -> [Statement; 2] {
-    let patch = serde_json::json!({ "drop_protection": is_protected.then_some(true) });
+    let patch = serde_json::json!({ "drop_protection": is_protected });
     patch_attributes(database, &patch)
 }
 

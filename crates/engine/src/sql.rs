@@ -20,12 +20,12 @@ mod client_state;
 mod compile;
 mod double_quotes;
 mod drop_check;
-mod earlier_pragma;
 mod errors;
 mod foreign_keys;
 mod internal;
 mod kept_values;
 mod like_guard;
+mod lost_pragma;
 mod purpose;
 pub(crate) mod regexp;
 mod request_texts;
@@ -53,9 +53,9 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 use self::cache::StatementCache;
 use self::cache_size::CacheSize;
 use self::drop_check::DropCheck;
-pub use self::earlier_pragma::EarlierPragma;
 use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
+use self::lost_pragma::LostPragma;
 pub use self::purpose::Purpose;
 pub(crate) use self::request_texts::Texts;
 use self::run::Run;
@@ -367,8 +367,10 @@ impl Sql {
         let mut run = Run::new(options, sink.interest() == Interest::Description);
         run.tables = sink.tables().cloned();
         self.connection.keep_unused_joins(run.tables.is_some());
-        if let (Some(admission), Some(token)) = (options.admission, token) {
-            (run.token, run.earlier_pragma) = (Some(token), admission.earlier_pragma(token));
+        if let (Some(admission), Some(token)) = (options.admission, token)
+            && admission.has_foreign_keys_off(token)
+        {
+            run.lost_pragma = Some(LostPragma::OtherConnection);
         }
         let count = texts.len();
         let result = texts

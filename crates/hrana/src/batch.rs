@@ -151,6 +151,7 @@ async fn transact(
     program: BatchTransaction,
     outcomes: &mut Vec<Outcome>,
 ) -> Result<(), Stop> {
+    stream.foreign_keys.begin();
     if let Some(refusal) = program.broken {
         outcomes.push(Outcome::Failed(refusal));
         stream.state.undone = true;

@@ -1,17 +1,18 @@
 //! Tells the leader of a `PRAGMA foreign_keys` that outlasts its request.
 //!
-//! Some clients open a stream for each statement, so their PRAGMA would be lost before the rebuild that it is for. The leader keeps
-//! it for the token, and lets it count for the rebuild's `DROP TABLE` alone (`tidemark_engine::EarlierPragma`).
+//! Some clients open a stream for each statement, so their PRAGMA would be lost before the rebuild
+//! that it is for. The leader keeps it for the token, unless the client shows that it needs no help:
+//! it begins a transaction in the same request, or goes on with the same stream.
 //!
-//! An `OFF` at the end of a request always goes to the leader. Many programs send the PRAGMA before other SQL on every connection.
-//! So an `OFF` before reads goes there only if the leader lacks it, and an `ON` only if this node knows of an `OFF`.
-//! Neither waits for an election.
+//! An `OFF` at the end of a request always goes to the leader. Many programs send the PRAGMA before
+//! other SQL on every connection. So an `OFF` before reads goes there only now and then, and an `ON`
+//! only if this node knows of an `OFF`. Neither waits for an election.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidemark_protocol::connection_state::{ConnectionState, ForeignKeysPragma, TokenTag};
+use tidemark_protocol::connection_state::{ConnectionState, TokenTag};
 use tidemark_protocol::sql::{Verb, head};
 use tidemark_protocol::{DatabaseId, Failure, FailureKind};
 use tokio::time::Instant;
@@ -24,15 +25,16 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 const REMEMBERED_MAX: usize = 256;
 
 /// What one request has said about foreign keys so far.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ForeignKeys {
-    #[default]
     Nothing,
+    /// Nothing, but an earlier request of the stream has turned them off.
+    Inherited,
     Off,
     /// Other statements have followed.
     OffAndUsed,
-    /// The text with the PRAGMA has failed.
-    OffAndFailed,
+    /// A transaction has followed, as in a dump.
+    OffForTransaction,
     On,
 }
 
@@ -41,16 +43,29 @@ impl ForeignKeys {
     pub(super) fn set(&mut self, are_on: bool) {
         *self = match (*self, are_on) {
             (_, false) => Self::Off,
-            (Self::Nothing | Self::On, true) => Self::On,
+            (Self::Nothing | Self::Inherited | Self::On, true) => Self::On,
             (_, true) => Self::Nothing,
         };
     }
 
     /// Notes another statement.
     pub(super) fn run(&mut self, sql: &str) {
-        if *self == Self::Off && head(sql).verb != Verb::Pragma {
-            *self = Self::OffAndUsed;
+        if matches!(self, Self::Off | Self::Inherited) && head(sql).verb != Verb::Pragma {
+            *self = if *self == Self::Off {
+                Self::OffAndUsed
+            } else {
+                Self::On
+            };
         }
+    }
+
+    /// Notes a `BEGIN`.
+    pub(super) fn begin(&mut self) {
+        *self = match *self {
+            Self::Off | Self::OffAndUsed | Self::OffForTransaction => Self::OffForTransaction,
+            Self::Inherited | Self::On => Self::On,
+            Self::Nothing => Self::Nothing,
+        };
     }
 }
 
@@ -88,30 +103,30 @@ impl Stream<'_> {
         let (gateway, recently_off) = (self.gateway, &self.gateway.recently_off);
         let is_listed = || gateway.names.has_foreign_keys_off(database, token);
         let has_leader = || !gateway.health.election_wait().is_zero();
-        let pragma = match self.foreign_keys {
-            ForeignKeys::On
-                if (is_listed() || recently_off.has((database, token))) && has_leader() =>
-            {
-                ForeignKeysPragma::On
-            }
+        let is_recent = || recently_off.has((database, token));
+        let are_on = match self.foreign_keys {
+            ForeignKeys::On if (is_listed() || is_recent()) && has_leader() => true,
             // A transaction that was begun after the PRAGMA uses it.
             _ if self.state.open.is_some() => return Ok(()),
-            ForeignKeys::OffAndFailed => ForeignKeysPragma::OffInFailedText,
-            ForeignKeys::Off | ForeignKeys::OffAndUsed if self.wrote => {
-                ForeignKeysPragma::OffWithWrites
+            ForeignKeys::Off => false,
+            ForeignKeys::OffAndUsed
+                if self.wrote || (!(is_listed() && is_recent()) && has_leader()) =>
+            {
+                false
             }
-            ForeignKeys::Off => ForeignKeysPragma::Off,
-            ForeignKeys::OffAndUsed if !is_listed() && has_leader() => ForeignKeysPragma::Off,
-            ForeignKeys::Nothing | ForeignKeys::OffAndUsed | ForeignKeys::On => return Ok(()),
+            ForeignKeys::Nothing
+            | ForeignKeys::Inherited
+            | ForeignKeys::OffAndUsed
+            | ForeignKeys::OffForTransaction
+            | ForeignKeys::On => return Ok(()),
         };
-        let are_on = pragma == ForeignKeysPragma::On;
         if !are_on {
             recently_off.note((database, token));
         }
-        let noted = (self.caller).note_foreign_keys(database, pragma, &self.options);
+        let noted = (self.caller).note_foreign_keys(database, are_on, &self.options);
         match noted.await {
             Ok(None) => Ok(()),
-            // Such a request cannot start over at the leader. A lost `ON` can keep rows or refuse a drop, but it deletes nothing.
+            // Such a request cannot start over at the leader. A lost `ON` can keep rows or refuse a cascade, but it deletes nothing.
             _ if are_on && (self.wrote || self.is_mid_step) => Ok(()),
             // Too many tokens are listed. A program with a token for each request must still get its SQL run.
             Err(it)

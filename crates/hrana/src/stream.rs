@@ -151,6 +151,10 @@ impl<'r> Stream<'r> {
             headers,
             database,
             options,
+            foreign_keys: match state.keyless {
+                true => ForeignKeys::Inherited,
+                false => ForeignKeys::Nothing,
+            },
             state,
             begin_failed: false,
             is_mid_step: false,
@@ -160,7 +164,6 @@ impl<'r> Stream<'r> {
             lacks_results: false,
             delivered: None,
             lease: None,
-            foreign_keys: ForeignKeys::Nothing,
             place: (0, 0),
             bytes: 0,
         }
@@ -246,7 +249,10 @@ impl<'r> Stream<'r> {
                 let text = "SQLite error: attempt to write a readonly database";
                 Err(refusal("SQLITE_READONLY", text))
             }
-            Kind::Begin(mode) => self.begin(mode).await?,
+            Kind::Begin(mode) => {
+                self.foreign_keys.begin();
+                self.begin(mode).await?
+            }
             Kind::Commit if is_open => self.commit().await?,
             Kind::Commit => Err(no_transaction("commit")),
             Kind::Rollback if is_open => self.roll_back().await?,
@@ -308,22 +314,13 @@ impl<'r> Stream<'r> {
         Ok(ran)
     }
 
-    /// SQLite runs a text up to its first error, so the PRAGMAs at its beginning have taken effect. A later `OFF` may have too, so
-    /// the leader is told of it.
+    /// SQLite runs a text up to its first error, so the PRAGMAs at its beginning have taken effect.
     fn keep_pragmas_of_failed(&mut self, sql: &str) {
-        let mut is_at_beginning = true;
-        for one in statements(sql) {
-            let Kind::ForeignKeys(enforced) = one.kind else {
-                is_at_beginning &= head(&sql[one.start..one.end]).verb == Verb::Pragma;
-                continue;
-            };
-            if is_at_beginning {
+        for one in
+            statements(sql).take_while(|it| head(&sql[it.start..it.end]).verb == Verb::Pragma)
+        {
+            if let Kind::ForeignKeys(enforced) = one.kind {
                 self.state.keyless = !enforced;
-            }
-            if !enforced {
-                self.foreign_keys = ForeignKeys::OffAndFailed;
-            } else if is_at_beginning {
-                self.foreign_keys.set(true);
             }
         }
     }
@@ -349,7 +346,10 @@ impl<'r> Stream<'r> {
                 Kind::Plain => has_work = true,
                 Kind::Begin(_) if open => return Ok(Err(nested_begin())),
                 Kind::Begin(Mode::Read) => return self.run_separately(sql).await,
-                Kind::Begin(_) => open = true,
+                Kind::Begin(_) => {
+                    open = true;
+                    foreign_keys.begin();
+                }
                 Kind::Commit if !open => return Ok(Err(no_transaction("commit"))),
                 Kind::Commit => open = false,
                 Kind::Rollback if !open => return Ok(Err(no_transaction("rollback"))),

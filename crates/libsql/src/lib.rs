@@ -58,6 +58,9 @@ unsafe extern "C" {
         ),
     );
 
+    /// Tells the hook below in how many triggers and actions of foreign keys its change is nested.
+    pub fn sqlite3_preupdate_depth(connection: *mut sqlite3) -> std::ffi::c_int;
+
     /// Sets the function that SQLite calls before it changes a row. The bindings lack this part of SQLite's interface.
     pub fn sqlite3_preupdate_hook(
         connection: *mut sqlite3,

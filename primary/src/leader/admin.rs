@@ -4,8 +4,8 @@ use tidemark_catalogue::answers::{self, AnswerRow};
 use tidemark_catalogue::databases::{self, require_owned};
 use tidemark_catalogue::outbox::note_deleted_by;
 use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
-use tidemark_protocol::attributes::Oversize;
-use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
+use tidemark_protocol::attributes::{FOREIGN_KEYS_OFF_MS, Oversize};
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::node::{
     DatabaseInfo, Deleted, EditDatabase, Outcome, RevokedToken, SizeLimit,
 };
@@ -15,11 +15,9 @@ use super::Leader;
 use crate::catalogue::describe;
 use crate::pipeline::WriteResult;
 
-/// How many tokens a database always lists for their `PRAGMA foreign_keys=OFF`. Some never send `ON`, so older ones make room.
-const FOREIGN_KEYS_OFF_KEPT: usize = 32;
-/// A token that makes room is unprotected, so its PRAGMA must be at least this old.
-const FOREIGN_KEYS_OFF_KEPT_MS: u64 = 3_600_000;
-/// The most tokens that a database lists.
+/// A repeated `PRAGMA foreign_keys=OFF` is written to the catalogue at most this often.
+const FOREIGN_KEYS_OFF_RENEWAL_MS: u64 = 10_000;
+/// The most tokens that a database lists for that PRAGMA.
 const FOREIGN_KEYS_OFF_MAX: usize = 1024;
 
 impl Leader<'_> {
@@ -134,7 +132,7 @@ impl Leader<'_> {
                 statements.extend(settings::set_delete_protection(database, is_protected));
             }
             if let Some(is_protected) = edit.drop_protection {
-                info.restrictions.drop_protection = is_protected;
+                info.restrictions.drop_protection = Some(is_protected);
                 statements.extend(settings::set_drop_protection(database, is_protected));
             }
             if edit.access.is_some() || edit.rotates_tokens {
@@ -173,54 +171,38 @@ impl Leader<'_> {
         self.catalogue.refresh_after_write().await
     }
 
-    /// Notes a token's `PRAGMA foreign_keys` for its other connections: see `pipeline::earlier_pragmas`.
+    /// Notes a token's `PRAGMA foreign_keys` for its other connections. The catalogue has it, so it
+    /// outlasts a failover or a move.
     pub(crate) async fn note_foreign_keys(
         &self,
         uuid: DatabaseId,
         token: TokenTag,
-        pragma: ForeignKeysPragma,
+        are_on: bool,
     ) -> Result<(), Failure> {
         let catalogue = self.catalogue.require()?;
         let database = catalogue.local(uuid);
         let entry = catalogue.owned(database);
         let attributes = &entry.ok_or_else(|| Failure::no_database(uuid))?.attributes;
-        let is_listed = attributes.has_foreign_keys_off(token);
-        let are_on = pragma == ForeignKeysPragma::On;
-        if !are_on {
-            let (pragmas, sender) = (&self.context.earlier_pragmas, (self.term, database, token));
-            pragmas.turn_off(sender, is_listed, pragma);
-        }
-        let (tag, now_ms, off) = (
-            token.to_string(),
-            self.now_ms(),
-            &attributes.foreign_keys_off,
-        );
-        let age_ms = |at_ms: &u64| now_ms.saturating_sub(*at_ms);
-        let is_fresh = off
-            .get(&tag)
-            .is_some_and(|at| age_ms(at) < FOREIGN_KEYS_OFF_KEPT_MS / 6);
-        if (are_on && !is_listed) || (!are_on && is_fresh) {
+        let (tag, now_ms) = (token.to_string(), self.now_ms());
+        let mut others = attributes.foreign_keys_off.clone();
+        let is_known = match others.remove(&tag) {
+            Some(at_ms) => !are_on && now_ms.abs_diff(at_ms) < FOREIGN_KEYS_OFF_RENEWAL_MS,
+            None => are_on,
+        };
+        if is_known {
             return Ok(());
         }
         let mut statements = vec![databases::touch(database)];
-        statements.extend(settings::set_foreign_keys_off(
-            database,
-            &tag,
-            (!are_on).then_some(now_ms),
-        ));
-        let mut others = Vec::from_iter(off.iter().filter(|(it, _)| **it != tag));
-        others.sort_by_key(|(_, at_ms)| age_ms(at_ms));
-        let young = others.partition_point(|(_, at_ms)| age_ms(at_ms) < FOREIGN_KEYS_OFF_KEPT_MS);
-        if young >= FOREIGN_KEYS_OFF_MAX && !is_listed {
-            return Err(Failure::bad_request(format!(
-                "{young} tokens have sent PRAGMA foreign_keys=OFF to this database within an hour, and no ON: use one token for longer"
-            )));
-        }
-        for (oldest, _) in others
-            .into_iter()
-            .skip(young.max(FOREIGN_KEYS_OFF_KEPT - 1))
+        let sent_ms = (!are_on).then_some(now_ms);
+        statements.extend(settings::set_foreign_keys_off(database, &tag, sent_ms));
+        for (ended, _) in others.extract_if(.., |_, at| now_ms.abs_diff(*at) >= FOREIGN_KEYS_OFF_MS)
         {
-            statements.extend(settings::set_foreign_keys_off(database, oldest, None));
+            statements.extend(settings::set_foreign_keys_off(database, &ended, None));
+        }
+        if others.len() >= FOREIGN_KEYS_OFF_MAX && !are_on {
+            return Err(Failure::bad_request(format!(
+                "{FOREIGN_KEYS_OFF_MAX} tokens have sent PRAGMA foreign_keys=OFF to this database within ten minutes, and no ON: use one token for longer"
+            )));
         }
         drop(catalogue);
         self.write_if_owned((database, uuid), statements, None)

@@ -18,7 +18,6 @@ use tokio::sync::{Notify, watch};
 use super::burst_pacer::BurstPacer;
 use super::departure::WriteFences;
 use super::disk_space::DiskAccounting;
-use super::earlier_pragmas::EarlierPragmas;
 use super::interactive::OpenTransactions;
 use super::size_limit::OversizedDatabases;
 use crate::config::PrimaryConfig;
@@ -53,7 +52,6 @@ pub(crate) struct PipelineContext {
     pub(crate) burst_pacer: BurstPacer,
     pub(crate) database_bytes_max: Option<u64>,
     pub(crate) oversized: OversizedDatabases,
-    pub(crate) earlier_pragmas: EarlierPragmas,
     /// A handle to the async runtime, for writers, which run on threads outside it.
     pub(super) runtime: Handle,
     pub(crate) metrics: Metrics,
@@ -87,7 +85,6 @@ impl PipelineContext {
             burst_pacer: BurstPacer::default(),
             database_bytes_max: config.database_bytes_max,
             oversized: OversizedDatabases::default(),
-            earlier_pragmas: EarlierPragmas::default(),
             runtime: Handle::current(),
             metrics,
         })

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidemark_consensus::{Consensus, LogIndex, MemberStatus};
-use tidemark_engine::{Admission, EarlierPragma, Growth, UsedPages};
+use tidemark_engine::{Admission, Growth, UsedPages};
 use tidemark_host::Space;
 use tidemark_protocol::cell::VoterFreeSpace;
 use tidemark_protocol::connection_state::TokenTag;
@@ -340,24 +340,14 @@ impl Admission for DatabaseAdmission {
     fn has_drop_protection(&self) -> bool {
         let catalogue = self.context.catalogue.read();
         let entry = catalogue.as_ref().and_then(|it| it.get(self.database));
-        entry.is_some_and(|it| it.attributes.restrictions.drop_protection)
+        entry.is_some_and(|it| it.attributes.restrictions.has_drop_protection())
     }
 
-    fn earlier_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
+    fn has_foreign_keys_off(&self, token: TokenTag) -> bool {
+        let now_ms = self.context.environment.clock.unix_ms();
         let catalogue = self.context.catalogue.read();
-        let entry = catalogue.as_ref()?.get(self.database)?;
-        if !entry.attributes.has_foreign_keys_off(token) {
-            return None;
-        }
-        drop(catalogue);
-        // Without a term, the transaction cannot commit.
-        let sender = (self.context.term()?, self.database, token);
-        Some(self.context.earlier_pragmas.get(sender))
-    }
-
-    fn unreported_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
-        let sender = (self.context.term()?, self.database, token);
-        Some(self.context.earlier_pragmas.unreported(sender))
+        let entry = catalogue.as_ref().and_then(|it| it.get(self.database));
+        entry.is_some_and(|it| it.attributes.has_recent_foreign_keys_off(token, now_ms))
     }
 
     fn is_above_limit(&self, pages: u32) -> bool {

@@ -28,7 +28,6 @@ mod claim;
 mod context;
 mod departure;
 mod disk_space;
-mod earlier_pragmas;
 mod handle;
 mod highest_proposed;
 mod in_flight_ids;

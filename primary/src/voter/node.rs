@@ -14,7 +14,7 @@ use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::Restrictions;
 use tidemark_protocol::cluster::CommitScope;
-use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::interactive::{Step, StepResult};
 use tidemark_protocol::node::{
     DatabaseInfo, DatabaseList, DatabaseStatus, DeletedDatabase, FirstAnswer, ListDatabases,
@@ -114,14 +114,14 @@ impl Sql for Primary {
         call: Call,
         database: DatabaseId,
         token: TokenTag,
-        pragma: ForeignKeysPragma,
+        are_on: bool,
     ) -> Result<Option<Why>, Failure> {
         self.resources.check_rejoined()?;
         let (deadline, forward) = (Deadline::of(&call), || self.tracker.forward().map(Some));
         let Some(leader) = self.await_leader(Some(deadline)).await else {
             return forward();
         };
-        let noted = within(deadline, leader.note_foreign_keys(database, token, pragma)).await?;
+        let noted = within(deadline, leader.note_foreign_keys(database, token, are_on)).await?;
         match leader.release(Pending::unconfirmed(noted), &call).await {
             Ok(_) => Ok(None),
             Err(LeaderError::NotLeading) => forward(),

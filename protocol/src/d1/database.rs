@@ -148,7 +148,7 @@ impl From<DatabaseInfo> for Database {
             default_size_limit: info.default_size_limit,
             used_size: info.used_size,
             parent: info.parent,
-            restrictions: info.restrictions,
+            restrictions: info.restrictions.described(),
             reads: info.reads,
             running_in_region: info.primary_region.to_string(),
             created_in_region: info.first_region.into(),
@@ -168,7 +168,7 @@ impl From<DatabaseInfo> for DatabaseSummary {
             jurisdiction: info.jurisdiction,
             size_limit: info.size_limit,
             parent: info.parent,
-            restrictions: info.restrictions,
+            restrictions: info.restrictions.described(),
             running_in_region: info.cell.map(|_| info.primary_region.into()),
             cell: info.cell,
         }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::attributes::Restrictions;
 use crate::cluster::CommitScope;
-use crate::connection_state::{ForeignKeysPragma, TokenTag};
+use crate::connection_state::TokenTag;
 use crate::contract::Why;
 use crate::error::Failure;
 use crate::id::{ClusterId, DatabaseId, LocalId, NodeId, RequestId};
@@ -62,9 +62,9 @@ pub trait Sql: Send + Sync {
         call: Call,
         database: DatabaseId,
         token: TokenTag,
-        pragma: ForeignKeysPragma,
+        are_on: bool,
     ) -> Result<Option<Why>, Failure> {
-        let _ = (call, database, token, pragma);
+        let _ = (call, database, token, are_on);
         Ok(Some(Why::NotLeading))
     }
 }

@@ -144,8 +144,14 @@ impl Database {
         let create = self.http.post(self.collection_url());
         let create = create.body(json!({ "name": self.name }).to_string());
         create.send().await?.error_for_status()?;
-        let result = work.await;
+        // libSQL has no drop protection.
         let url = format!("{}/{}", self.collection_url(), self.name);
+        let edit = self
+            .http
+            .patch(&url)
+            .body(json!({ "drop_protection": false }).to_string());
+        edit.send().await?.error_for_status()?;
+        let result = work.await;
         let deleted = self.http.delete(url).send().await;
         let result = result?;
         deleted?.error_for_status()?;

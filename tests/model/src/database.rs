@@ -276,7 +276,6 @@ impl Database {
             || (self.setting("drop_protection") == true
                 && sql.contains("DROP TABLE")
                 && text.contains("drop protection"))
-            || (sql.contains("DROP TABLE owners") && text.contains("on another connection"))
             || (sql.contains("case_sensitive_like") && text.contains("would damage"))
     }
 

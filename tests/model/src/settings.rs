@@ -20,7 +20,7 @@ impl Default for Settings {
             ("size_limit", Value::Null),
             ("access", json!("full")),
             ("delete_protection", json!(false)),
-            ("drop_protection", json!(false)),
+            ("drop_protection", json!(true)),
             ("reads", json!("session")),
             ("token_generation", json!(0)),
         ]))
@@ -54,9 +54,10 @@ impl Settings {
         child
     }
 
-    /// Fails unless a database's description has these settings. It leaves out those that have their default.
+    /// Fails unless a database's description has these settings. It leaves out a protection that is off.
     pub(crate) fn check(&self, description: &Value) -> Result<(), Violation> {
         let mut described = Self::default();
+        described.0.insert("drop_protection", json!(false));
         described.apply(description);
         ensure!(
             described == *self,

@@ -267,12 +267,6 @@ async fn drop_protection_holds_in_every_protocol_and_goes_with_the_database() {
         .exec(format!("{SHOP}; {rows}"))
         .await
         .unwrap();
-    prints(
-        &cluster,
-        "db edit shop --drop-protection true",
-        &["shop refuses"],
-    )
-    .await;
     client
         .database("shop")
         .exec("CREATE TABLE later (a)")
@@ -333,5 +327,12 @@ async fn drop_protection_holds_in_every_protocol_and_goes_with_the_database() {
         &["shop allows"],
     )
     .await;
-    client.database("shop").exec(DROP).await.unwrap();
+    cluster.move_to("shop", 0).await;
+    let open = client.branch_database("shop", "open-branch", None);
+    assert!(!open.await.unwrap().drop_protection);
+    let open = NewDatabase::named("open-copy").template("shop");
+    client.create_database(open).await.unwrap();
+    for name in ["shop", "open-branch", "open-copy"] {
+        client.database(name).exec(DROP).await.unwrap();
+    }
 }

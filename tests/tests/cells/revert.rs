@@ -19,6 +19,7 @@ impl Shop {
     async fn new(cells: &Cells, name: &str, schema: &str) -> Self {
         cells.create(name, 0).await;
         let (api, name) = (cells.api(0).await, name.to_owned());
+        api.allow_drops(&name).await;
         let shop = Self { api, name };
         shop.write(schema).await;
         shop

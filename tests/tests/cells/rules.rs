@@ -380,38 +380,44 @@ async fn delete_protection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn drop_protection() {
     row(Rule::DropProtection, async |subject| {
-        subject
-            .ok("PATCH ~/{database}", json!({ "drop_protection": true }))
-            .await;
         subject.token = subject.token_for("schema", &subject.name);
         is_refused(subject, &["drop protection"], subject.send(&[])).await
     })
     .await;
 }
 
-/// A token's `PRAGMA foreign_keys=OFF` counts for its own rebuild on other streams. That of another token, or of a read-only
+/// A token's `PRAGMA foreign_keys=OFF` counts for its other streams. That of another token, or of a read-only
 /// request, does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn earlier_pragma() {
     row(Rule::EarlierPragma, async |subject| {
         subject.token = subject.token_for("schema", &subject.name);
         let (own, other) = (subject.token.clone(), subject.site.root.clone());
-        for (round, (token, is_read_only, kept)) in [(&other, false, 0), (&own, true, 0), (&own, false, 1)].into_iter().enumerate() {
-            subject.run("INSERT OR IGNORE INTO parent VALUES (1); DELETE FROM child; INSERT INTO child VALUES (1)").await;
+        for (token, is_read_only, counts) in [
+            (&other, false, false),
+            (&own, true, false),
+            (&own, false, true),
+        ] {
             let bearer = format!("Bearer {token}");
             let headers = [("authorization", &*bearer), READ_ONLY[0]];
-            let (url, line) = (subject.site.home().url(), subject.fill("POST /db/{database}/v1/execute"));
+            let (url, line) = (
+                subject.site.home().url(),
+                subject.fill("POST /db/{database}/v1/execute"),
+            );
             let off = json!({ "stmt": { "sql": "PRAGMA foreign_keys=OFF" } }).to_string();
             let sent = send(&url, &line, &headers[..=usize::from(is_read_only)], off).await;
             anyhow::ensure!(sent.status == 200, "the PRAGMA gets {}", sent.text);
-            for sql in [&format!("CREATE TABLE copy{round} AS SELECT * FROM parent"), "DROP TABLE parent"] {
-                subject.values.insert("sql", sql.to_owned());
-                succeeds(&subject.send(&[]).await)?;
-            }
-            let left = subject.run("CREATE TABLE parent (id INTEGER PRIMARY KEY); SELECT count(*) AS n FROM child").await;
-            let left = &left.json["result"][1]["results"][0]["n"];
-            anyhow::ensure!(*left == kept, "round {round} leaves {left} rows");
+            let (sql, why) = match counts {
+                true => ("DELETE FROM parent", "on another connection"),
+                false => ("DROP TABLE parent", "drop protection"),
+            };
+            subject.values.insert("sql", sql.to_owned());
+            is_refused(subject, &[why], subject.send(&[])).await?;
         }
+        subject.values.insert("sql", "DROP TABLE parent".to_owned());
+        succeeds(&subject.send(&[]).await)?;
+        let left = subject.run("SELECT count(*) AS n FROM child").await;
+        anyhow::ensure!(left.rows()[0]["n"] == 1, "the child is gone");
         Ok(())
     })
     .await;

@@ -38,8 +38,9 @@ async fn a_table_is_made_anew_through_a_replica_and_nothing_that_refers_to_it_is
     let (primary, apac) = (cluster.primary.api(), cluster.replicas[0].api());
     primary.create("library").await;
     primary.query("library", SCHEMA).ok().await;
-    // Control: with foreign keys left on, dropping the authors cascades to their books.
+    // Control: with foreign keys left on and no protection, dropping the authors cascades to their books.
     primary.create("lost").await;
+    primary.allow_drops("lost").await;
     primary.query("lost", SCHEMA).ok().await;
     let careless = MIGRATION.replace("PRAGMA foreign_keys = OFF;", "");
     primary.query("lost", &careless).ok().await;

@@ -83,8 +83,7 @@ pub(super) fn info_text(info: &DatabaseInfo, bookmark: Bookmark, backup: Option<
         ),
         (
             "drops",
-            info.drop_protection
-                .then(|| "may cost no rows of other tables".to_owned()),
+            (!info.drop_protection).then(|| "may cost rows of other tables".to_owned()),
         ),
         ("access", info.access.map(|it| it.name().to_owned())),
         ("reads", info.reads.map(|it| it.name().to_owned())),

@@ -420,7 +420,8 @@ impl Migration {
             return anyhow!(
                 "{name} was rolled back: {harm}. To keep the rows that refer to a rebuilt table, begin the file with \
                  `PRAGMA foreign_keys=OFF;` and copy none of them back. If they should go or get other references, make that \
-                 change before the drop. To apply it as it is, give --skip-row-check {name}, unless the database has drop protection"
+                 change before the drop. To apply it as it is, give --skip-row-check {name}; rows go only after \
+                 `tidemark db edit DATABASE --drop-protection false`"
             );
         }
         let location = failure_texts::split_location(refusal);

@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 use tidemark_client::{Error, FailureKind, Meta};
+use tidemark_protocol::value::without_params;
 
 use super::{Interpreter, OutputStyle};
 use crate::commands::transfer::{self, Refused};
@@ -49,6 +50,14 @@ impl Interpreter {
         };
         if !dump.is_for_import() {
             return self.replay(&mut dump, out).await;
+        }
+        if dump.origin == Origin::Sqlite {
+            // Going on with the connection keeps the dump's PRAGMA from counting for the token's others.
+            let request = self.client.new_request_id();
+            let connection = &mut self.current_db_mut()?.connection;
+            connection
+                .run(request, [without_params("SELECT 1")])
+                .await?;
         }
         let endpoint = self.endpoint()?;
         let work = transfer::import_sql(dump.path().context(SPOOL_ERROR)?, "the dump", &endpoint);

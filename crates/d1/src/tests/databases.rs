@@ -30,6 +30,7 @@ async fn create_answers_the_whole_object() {
             "file_size": 8192,
             "jurisdiction": null,
             "read_replication": {"mode": "auto"},
+            "drop_protection": true,
             "running_in_region": "WEUR",
             "created_in_region": "WEUR",
             "primary_location_hint": "eeur",

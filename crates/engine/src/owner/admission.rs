@@ -8,7 +8,7 @@ use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, TransactionBuilder};
 use super::Owner;
 use crate::error::ExecuteError;
 use crate::files::free_pages;
-use crate::sql::{EarlierPragma, Purpose};
+use crate::sql::Purpose;
 
 /// What a transaction does to the size of its database's file.
 #[derive(Clone, Copy, Debug)]
@@ -32,16 +32,9 @@ pub trait Admission: Debug + Send + Sync {
     /// Whether to refuse a transaction in which dropping a table costs rows of another.
     fn has_drop_protection(&self) -> bool;
 
-    /// Returns the `PRAGMA foreign_keys=OFF` that this token has sent on another connection, unless it has sent `ON` since.
-    fn earlier_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
-        let _ = token;
-        None
-    }
-
-    /// Returns where to note what this token copies while its own connection has foreign keys off. A later drop may depend on that.
-    fn unreported_pragma(&self, token: TokenTag) -> Option<EarlierPragma> {
-        let _ = token;
-        None
+    /// Whether a `PRAGMA foreign_keys=OFF` that this token has sent on another connection counts.
+    fn has_foreign_keys_off(&self, _token: TokenTag) -> bool {
+        false
     }
 
     /// Whether a file of so many pages is larger than the database's size limit.

@@ -14,11 +14,13 @@ use std::ffi::{CStr, CString};
 use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEYS, is_on};
 use tidemark_protocol::{Right, Rules};
 
+use super::lost_pragma::LostPragma;
 use super::run::Run;
 use super::table_rights::{TableCheck, listing_of};
 use super::{Access, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::Prepared;
+use crate::owner::Admission;
 use crate::sabotage;
 use crate::sql::authorizer::pragmas::{
     CASE_SENSITIVE_LIKE, DOUBLE_QUOTED_STRINGS, Pragma, SETTINGS, Setting,
@@ -130,6 +132,16 @@ impl Sql {
                 if let Some(new) = new.filter(|_| !is_ignored && !run.describe_only) {
                     self.set(setting, new)?;
                     run.skipped_foreign_keys |= setting.name == FOREIGN_KEYS && new == 0;
+                }
+                // A script's own BEGIN hides the PRAGMA in SQLite too. A request has no BEGIN.
+                if let Some(new) = new.filter(|_| is_ignored && run.options.rules == Rules::Request)
+                    && run
+                        .options
+                        .admission
+                        .is_some_and(Admission::has_drop_protection)
+                    && run.lost_pragma != Some(LostPragma::OtherConnection)
+                {
+                    run.lost_pragma = (new == 0).then_some(LostPragma::InsideRequest);
                 }
                 if value.is_some() && !setting.echoes {
                     NO_OP.to_owned()

@@ -10,8 +10,8 @@ use tidemark_protocol::sql::{Head, Verb, first_statement, head, skip_to_statemen
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NO_OP;
-use super::earlier_pragma::Verdict;
 use super::errors::{error_with_code, failure, nul_byte_error, own_error};
+use super::lost_pragma::LostPragma;
 use super::request_texts::Text;
 use super::run::{Run, WRONG_PARAM_COUNT};
 use super::schema::SchemaChange;
@@ -36,7 +36,9 @@ impl Sql {
         // Check even for a cached statement, which may expand views through `pragma_table_info`.
         self.check_view_memory()?;
         sink.begin_text();
-        let prepared = match run.describe_only || run.tables.is_some() {
+        // The checks of tables and of cascades need a program that fits the present schema.
+        let is_checked = run.tables.is_some() || run.lost_pragma.is_some();
+        let prepared = match run.describe_only || is_checked {
             true => None,
             false => self.cached.take(text.sql),
         };
@@ -99,27 +101,15 @@ impl Sql {
             let needs_savepoint = is_defining
                 && run.options.access == Access::Write
                 && (is_dry_run || run.options.stays_open);
-            let verdict = match &run.earlier_pragma {
-                Some(earlier)
-                    if head.verb == Verb::Drop
-                        && !is_dry_run
-                        && !self.settings.contains_key(FOREIGN_KEYS) =>
-                {
-                    let judged = earlier.judge(&text.sql[run.start..], &self.connection);
-                    // The drop itself reports a schema that cannot be read.
-                    judged.unwrap_or(Verdict::InDoubt)
-                }
-                Some(_) | None => Verdict::AsUsual,
-            };
-            if verdict == Verdict::InDoubt {
-                self.drop_check.get_or_insert_default().is_in_doubt = true;
-            }
+            let skips_foreign_keys = head.verb == Verb::Drop
+                && run.lost_pragma == Some(LostPragma::OtherConnection)
+                && !self.settings.contains_key(FOREIGN_KEYS);
             let mut next = |sql: &mut Self| {
                 let (start, statement) = (run.start, run.statement);
                 let mut run_next =
                     |sql: &mut Self| sql.run_next(text, head, &mut window, run, sink);
                 // SQLite decides whether a drop cascades when it compiles it.
-                let end = match verdict == Verdict::WithoutForeignKeys {
+                let end = match skips_foreign_keys {
                     true => (sql.without_foreign_keys(run_next)).map_err(RunError::Storage)??,
                     false => run_next(sql)?,
                 };
@@ -228,6 +218,7 @@ impl Sql {
             && kept
             && !run.describe_only
             && run.tables.is_none()
+            && run.lost_pragma.is_none()
             && prepared.bytes() <= CACHED_PROGRAM_BYTES_MAX
         {
             self.cached.put(text.sql, prepared);

@@ -1,7 +1,8 @@
 //! Fails a transaction that loses rows of other tables by a `DROP TABLE`.
 //!
-//! The check begins with a migration's `PRAGMA check_drops`, or, in a database with drop protection, with the first drop under
-//! foreign keys, or with a drop that [`super::earlier_pragma`] has doubts about. It ends with the request, or with the COMMIT of an interactive transaction, so rows may be copied back until then.
+//! The check begins with a migration's `PRAGMA check_drops`, or with the first drop under foreign
+//! keys, unless the database's drop protection is off. It ends with the request, or with the COMMIT
+//! of an interactive transaction, so rows may be copied back until then.
 //! [`super::table_drops`] follows the rows. Only the PRAGMA also refuses rows that were copied back twice.
 
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
@@ -26,8 +27,6 @@ const SAVEPOINTS_MAX: usize = 256;
 pub(super) struct DropCheck {
     /// `PRAGMA check_drops` has run.
     pub(super) is_requested: bool,
-    /// A `PRAGMA foreign_keys=OFF` on another connection may have been meant for one of the drops.
-    pub(super) is_in_doubt: bool,
     effects: DropEffects,
     /// The savepoints that were set since the check began, each with the effects until then.
     savepoints: Vec<(String, DropEffects)>,
@@ -128,19 +127,11 @@ impl Sql {
             let message = failure_texts::check_drops_failed(&harm);
             return Err(RunError::Sql(own_error(&message, statement)));
         }
-        let message = match check.is_in_doubt {
-            true => format!(
-                "this transaction is refused: {harm}. Your token has sent PRAGMA foreign_keys=OFF on another connection, which \
-                 counts for a minute, at one leader, and for one drop of each table that INSERT … SELECT has copied, not a trigger. \
-                 To keep these rows, begin the rebuild again with that PRAGMA and copy with INSERT … SELECT, or use one connection. \
-                 If they should go, first send PRAGMA foreign_keys=ON"
-            ),
-            false => format!(
-                "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF on the same \
-                 connection, before the transaction begins. If they should go or get other references, make that change before \
-                 the drop, or run `tidemark db edit DATABASE --drop-protection false`"
-            ),
-        };
+        let message = format!(
+            "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF first: at the start \
+             of the same request, and before any BEGIN. If they should go or get other references, make that change before \
+             the drop, or run `tidemark db edit DATABASE --drop-protection false`"
+        );
         let code = Code(Code::CONSTRAINT_FOREIGNKEY);
         Err(error_with_code(message, code, statement))
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use tidemark_protocol::connection_state::{FOREIGN_KEYS, QUERY_ONLY, TokenTag};
+use tidemark_protocol::connection_state::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, TableRights, Value, ValueRef};
 
 use super::alter_table::Alteration;
-use super::earlier_pragma::EarlierPragma;
 use super::errors::{error_with_code, failure, own_error};
 use super::kept_values::KeptValues;
+use super::lost_pragma::{LostPragma, cascades};
 use super::schema::SchemaChange;
 use super::table_rights::{TableCheck, Watched, forbidden};
 use super::{
@@ -56,9 +56,8 @@ pub(super) struct Run<'a> {
     /// The database is known to allow double-quoted strings.
     pub(super) allows_double_quotes: bool,
     pub(super) kept: KeptValues,
-    pub(super) token: Option<TokenTag>,
-    /// The client's token has turned foreign keys off on another connection.
-    pub(super) earlier_pragma: Option<EarlierPragma>,
+    /// The client expects that foreign keys are off.
+    pub(super) lost_pragma: Option<LostPragma>,
     /// The tables to which the client is limited, if any.
     pub(super) tables: Option<Arc<TableRights>>,
 }
@@ -87,8 +86,7 @@ impl<'a> Run<'a> {
             had_temporary: false,
             allows_double_quotes: false,
             kept: KeptValues::default(),
-            token: None,
-            earlier_pragma: None,
+            lost_pragma: None,
             tables: None,
         }
     }
@@ -155,7 +153,7 @@ impl Sql {
         if !is_read_only && prepared.facts().schema && !run.options.rights.has(right) {
             return Err(RunError::Forbidden { right });
         }
-        let watched = self.check_tables(prepared, run, statement)?;
+        let mut watched = self.check_tables(prepared, run, statement)?;
         // EXPLAIN needs no parameter values. SQLite treats missing ones as NULL.
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
@@ -227,7 +225,11 @@ impl Sql {
         let started = Instant::now();
         let connection = &self.connection;
         let changes_rows = !is_read_only && rows && !schema;
-        let (stepped, overstepped) = connection.watch_rows(&watched, || {
+        let first_cascade = watched.len();
+        if changes_rows && run.lost_pragma.is_some() {
+            watched.extend(cascades(prepared));
+        }
+        let (stepped, overstepped) = connection.watch_rows(&watched, first_cascade, || {
             connection.with_counters(changes_rows, trigger_calls_changes, || {
                 let mut step_all = || self.step_all(prepared, params, run, statement, sink);
                 match vacuum {
@@ -236,10 +238,14 @@ impl Sql {
                 }
             })
         });
-        if let Some((table, action)) = overstepped {
+        if let Some(at) = overstepped {
             // The statement cannot be undone alone. This fails only if its own error has ended the transaction already.
             let _ = connection.run_internal(c"ROLLBACK");
-            return Err(forbidden(&action.refusal(table), statement));
+            let (table, action) = &watched[at];
+            return Err(match run.lost_pragma.filter(|_| at >= first_cascade) {
+                Some(lost) => lost.refusal(table, statement),
+                None => forbidden(&action.refusal(table), statement),
+            });
         }
         // A reader outside a transaction may have met a newer schema. Its rows have not left the node yet.
         if run.tables.is_some() && is_read_only && prepared.was_recompiled() {
@@ -282,15 +288,6 @@ impl Sql {
         }
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;
-        }
-        let unreported = || {
-            let token = run
-                .token
-                .filter(|_| self.settings.contains_key(FOREIGN_KEYS))?;
-            run.options.admission?.unreported_pragma(token)
-        };
-        if !is_read_only && let Some(pragma) = run.earlier_pragma.clone().or_else(unreported) {
-            pragma.note(prepared.sql(), prepared.facts());
         }
         if !is_read_only && schema && self.has_temporary {
             self.check_temporary(statement)?;

@@ -19,7 +19,6 @@ use tidemark_protocol::Value;
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use self::contents::TableDigest;
-pub(super) use self::contents::count as count_rows;
 pub(super) use self::step::Step;
 use crate::ffi::{self, Code, Connection};
 

@@ -29,7 +29,9 @@ const REPLACE: [&str; 2] = [
 impl Client<'_> {
     pub(super) async fn rebuild_apart(&self, database: &Rc<Database>) -> Result<(), Violation> {
         // A suspended database has only the owner's token, and the others keep their common schema.
-        if database.is_suspended() || self.plan.topics == [Topic::Rows] {
+        // Without protection, the drop cascades if a fault or a jump of the clock has ended the PRAGMA.
+        let is_protected = database.setting("drop_protection") == true;
+        if database.is_suspended() || self.plan.topics == [Topic::Rows] || !is_protected {
             return self.write(database).await;
         }
         let write = async |setting, statements: &[&str]| {

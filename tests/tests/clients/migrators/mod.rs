@@ -275,11 +275,13 @@ async fn drop_protection_refuses_only_the_rebuild_of_alembic_that_loses_rows() {
             "INSERT INTO users VALUES (1, 'a'); INSERT INTO posts SELECT 1 WHERE {has_posts}"
         );
         service.exec(name, &rows).await;
-        service
-            .client
-            .set_drop_protection(name, is_protected)
-            .await
-            .unwrap();
+        if !is_protected {
+            service
+                .client
+                .set_drop_protection(name, false)
+                .await
+                .unwrap();
+        }
     }
     service.write("revisions/versions/second.py", SECOND_REVISION);
     service.fails_for_the_first(&upgrade).await;

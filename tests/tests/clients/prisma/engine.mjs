@@ -17,8 +17,13 @@ const open = (adapter, schema) =>
 export const SCHEMA = await readFile("schema.prisma", "utf8");
 
 /** Does what `prisma db push` does. */
-export async function push(adapter, schema) {
-  return (await open(adapter, schema)).schemaPush({ force: false, schema: files(schema), filters });
+export async function push(adapter, schema, force = false) {
+  return (await open(adapter, schema)).schemaPush({ force, schema: files(schema), filters });
+}
+
+/** Does what `prisma migrate reset` does first. */
+export async function reset(adapter) {
+  return (await open(adapter, SCHEMA)).reset({ filter: filters });
 }
 
 /** Returns the SQL that `prisma migrate dev` writes for a change of the schema. */

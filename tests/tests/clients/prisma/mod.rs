@@ -48,6 +48,8 @@ async fn a_replica_differs_from_a_file_only_as_listed() {
     assert_eq!(Vec::from_iter(failures), FAILURES, "{file:#?}");
     assert_eq!(file["children after a push"], "gives 700");
     assert_eq!(file["children after a migration"], "gives 700");
+    assert_eq!(file["children of a removed parent"], "gives 700");
+    assert_eq!(file["children after a reset"], "gives 0");
 
     let place = Place::at("WEUR", Duration::from_millis(5));
     let cluster = Cluster::start(node_program(), &[place]).await;

@@ -4,10 +4,11 @@
 
 import { writeFileSync } from "node:fs";
 import { adapterFor } from "./adapter.mjs";
-import { deploy, migration, push, SCHEMA } from "./engine.mjs";
+import { deploy, migration, push, reset, SCHEMA } from "./engine.mjs";
 import { PrismaClient } from "./generated/client.ts";
 
 const EARLIER_SCHEMA = SCHEMA.replace(/^ +role .*\n/m, "");
+const WITHOUT_USERS = SCHEMA.replace(/^model User \{[^}]*\}/m, "").replace(/^ +author .*\n/m, "");
 const [pushed, migrated] = process.argv.slice(2).map(adapterFor);
 const outcomes = {};
 
@@ -48,6 +49,11 @@ await step("children after a migration", () => other.post.count());
 await step("parents after a migration", () => everyone(other));
 await step("schema after a migration", () => definitions(other));
 await step("migrate without a change", () => deploy(migrated, texts));
+await step("reset", () => reset(migrated));
+await step("children after a reset", () => other.post.count());
+await step("rows after a reset", () => fill(other));
+await step("push that removes the parent", () => push(migrated, WITHOUT_USERS, true));
+await step("children of a removed parent", () => other.post.count());
 
 const first = { id: 701 };
 const ada = { email: "ada@example.com" };
@@ -92,6 +98,7 @@ await step("cascade", async () => [await db.user.delete({ where: { id: 1 } }), a
 const createTag = () => db.tag.create(never);
 await db.$executeRaw`CREATE TRIGGER closed BEFORE INSERT ON Tag BEGIN SELECT raise(ABORT, 'closed'); END`;
 await step("refusal by a trigger", createTag);
+await db.$executeRaw`DELETE FROM _PostToTag`;
 await db.$executeRaw`DROP TABLE Tag`;
 await step("missing table", createTag);
 await db.$executeRaw`CREATE TABLE Tag (title)`;

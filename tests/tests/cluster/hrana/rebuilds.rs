@@ -37,6 +37,16 @@ async fn run_apart(node: &Node, statements: &[&str]) {
     }
 }
 
+async fn text(node: &Node, sql: &str) {
+    let requests = json!([{ "type": "sequence", "sql": sql }]);
+    pipeline(node, &Value::Null, &requests).await;
+}
+
+async fn refuses(node: &Node, sql: &str, why: &str) {
+    let refused = send(node, &[sql]).await["results"][0].to_string();
+    assert!(refused.contains(why), "{sql}: {refused}");
+}
+
 async fn posts(node: &Node) -> Value {
     value(&send(node, &["SELECT count(*) FROM post"]).await, 0).clone()
 }
@@ -51,14 +61,11 @@ async fn a_rebuild_keeps_its_rows_at_any_node_until_the_pragma_ends() {
             run(nodes[(first + at) % nodes.len()], &[sql]).await;
         }
         assert_eq!(posts(leader).await, "2", "{}", node.name());
-        for ended in [
-            &[OFF, ON, COPY, DROP, RENAME],
-            &[OFF, COPY, ON, DROP, RENAME],
-        ] {
-            run(node, &FILL).await;
-            run_apart(node, ended).await;
-            assert_eq!(posts(leader).await, "0", "{}: {ended:?}", node.name());
-        }
+        refuses(node, "DELETE FROM t", "on another connection").await;
+        run(node, &[ON]).await;
+        refuses(node, DROP, "drop protection").await;
+        run(node, &["DELETE FROM t"]).await;
+        assert_eq!(posts(leader).await, "0", "{}", node.name());
     }
 }
 
@@ -66,71 +73,36 @@ async fn a_rebuild_keeps_its_rows_at_any_node_until_the_pragma_ends() {
 async fn a_pragma_before_other_statements_counts() {
     let (cell, leader) = with_shop().await;
     let (node, leader) = (&cell.replicas[0], &cell.voters[leader]);
-    let text = async |sql: String| {
-        pipeline(
-            node,
-            &Value::Null,
-            &json!([{ "type": "sequence", "sql": sql }]),
-        )
-        .await
-    };
     for after in [
         "SELECT 1",
-        "CREATE TABLE IF NOT EXISTS other (a)",
-        "BEGIN; CREATE TABLE third (a); COMMIT",
-        "CREATE TABLE post (a)",
-        "DELETE FORM post",
-        "INSERT INTO missing VALUES (1); PRAGMA foreign_keys=ON",
+        "CREATE TABLE other (a)",
+        "PRAGMA defer_foreign_keys=ON",
     ] {
         run(node, &FILL).await;
-        text(format!("{OFF}; {after}")).await;
+        text(node, &format!("{OFF}; {after}")).await;
+        // A request ends only its own PRAGMA.
+        run(node, &[OFF, "UPDATE t SET b = 1", ON]).await;
         run_apart(leader, &[COPY, DROP, RENAME, ON]).await;
         assert_eq!(posts(leader).await, "2", "{after}");
     }
-    run(node, &FILL).await;
-    text(format!("{OFF}; {COPY}; DELETE FROM missing")).await;
-    let refused = send(node, &[DROP]).await["results"][0].to_string();
-    assert!(refused.contains("on another connection"), "{refused}");
-    run(node, &[ON]).await;
-
-    run(node, &FILL).await;
-    text(format!("{OFF}; BEGIN; {COPY}; COMMIT")).await;
-    run_apart(node, &[DROP, RENAME, ON]).await;
-    assert_eq!(posts(leader).await, "2");
-
-    run(node, &FILL).await;
-    let trigger = format!("CREATE TRIGGER copy AFTER INSERT ON other BEGIN {COPY}; END");
-    run(node, &[&trigger]).await;
-    text(format!(
-        "{OFF}; BEGIN; INSERT INTO other VALUES (1); COMMIT"
-    ))
-    .await;
-    let refused = send(node, &[DROP]).await["results"][0].to_string();
-    assert!(refused.contains("on another connection"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dump_protects_no_table_and_a_stream_ends_only_its_own_pragma() {
+async fn a_pragma_for_a_transaction_or_a_lasting_stream_counts_nowhere_else() {
+    const WRITE: &str = "INSERT INTO post VALUES (1)";
     let (cell, _) = with_shop().await;
     let node = &cell.replicas[0];
     run(node, &FILL).await;
-    let dump = format!("{OFF}; BEGIN; INSERT INTO post VALUES (1); COMMIT");
-    pipeline(
-        node,
-        &Value::Null,
-        &json!([{ "type": "sequence", "sql": dump }]),
-    )
-    .await;
-    run_apart(node, &[DROP, RENAME]).await;
-    assert_eq!(posts(node).await, "0");
-
-    run(node, &FILL).await;
-    let both =
-        json!([{ "type": "sequence", "sql": format!("{OFF}; PRAGMA defer_foreign_keys=ON") }]);
-    pipeline(node, &Value::Null, &both).await;
-    run(node, &[OFF, "UPDATE t SET b = 1", ON]).await;
-    run_apart(node, &[COPY, DROP, RENAME]).await;
-    assert_eq!(posts(node).await, "2");
+    text(node, &format!("{OFF}; BEGIN; {WRITE}; COMMIT")).await;
+    refuses(node, DROP, "drop protection").await;
+    run(node, &[OFF, "BEGIN", WRITE, "COMMIT"]).await;
+    refuses(node, DROP, "drop protection").await;
+    for next in ["SELECT 1", WRITE] {
+        let first = pipeline(node, &Value::Null, &json!([execute(OFF)])).await;
+        refuses(node, "DELETE FROM t", "on another connection").await;
+        pipeline(node, &first["baton"], &json!([execute(next)])).await;
+        refuses(node, DROP, "drop protection").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,24 +115,20 @@ async fn a_pragma_at_the_end_of_other_statements_counts() {
         "BEGIN; SELECT * FROM t; COMMIT",
     ] {
         run(node, &FILL).await;
-        let text = json!([{ "type": "sequence", "sql": format!("{before}; {OFF}") }]);
-        pipeline(node, &Value::Null, &text).await;
+        text(node, &format!("{before}; {OFF}")).await;
         run_apart(node, &[COPY, DROP, RENAME, ON]).await;
         assert_eq!(posts(node).await, "2", "{before}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_failover_the_drop_is_refused_and_the_rebuild_can_begin_again() {
+async fn a_rebuild_goes_on_after_a_failover() {
     let (mut cell, leader) = with_shop().await;
     run(&cell.replicas[0], &FILL).await;
     run_apart(&cell.replicas[0], &[OFF, COPY]).await;
     cell.voters[leader].kill();
     let node = &cell.voters[cell.successor(leader).await];
-    let refused = send(node, &[DROP]).await["results"][0].to_string();
-    assert!(refused.contains("on another connection"), "{refused}");
-    assert_eq!(posts(node).await, "2");
-    run_apart(node, &[OFF, "DELETE FROM new_t", COPY, DROP, RENAME, ON]).await;
+    run_apart(node, &[DROP, RENAME, ON]).await;
     assert_eq!(posts(node).await, "2");
 }
 

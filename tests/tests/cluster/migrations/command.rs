@@ -254,10 +254,12 @@ async fn a_drop_that_costs_rows_needs_consent(project: &Project<'_>) {
             "{text}"
         );
     }
+    let skipping = "migrations apply --skip-row-check 12_drop.sql";
+    let text = project.fails(skipping).await;
+    assert!(text.contains("--drop-protection false"), "{text}");
     assert_eq!(project.count("likes").await, 2);
-    project
-        .ok("migrations apply --skip-row-check 12_drop.sql")
-        .await;
+    project.ok("db edit shop --drop-protection false").await;
+    project.ok(skipping).await;
     assert_eq!(project.count("likes").await, 0);
 }
 

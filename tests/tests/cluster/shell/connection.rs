@@ -63,6 +63,16 @@ impl<'n> Shell<'n> {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn cascades_work_again_after_a_dump() {
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let shell = Shell::create(&cluster.primary, "shop").await;
+    let dump = format!("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n{FAMILY}COMMIT;\n");
+    shell.prints(&dump).await;
+    let delete = "DELETE FROM users;\nSELECT count(*) n FROM posts;";
+    assert_eq!(shell.prints(delete).await, "0");
+}
+
 /// SQLite's own recipe for changing a table must keep the rows that refer to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_and_counters_last_until_another_database_is_opened() {

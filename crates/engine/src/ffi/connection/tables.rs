@@ -36,8 +36,12 @@ impl OpenedTable {
     }
 }
 
-/// The tables to watch, each with an action that is not allowed on it, and the index of the first that has happened.
-struct Watch<'w>(&'w [(String, TableAction)], Option<usize>);
+/// The arguments and the result of [`Connection::watch_rows`].
+struct Watch<'w> {
+    watched: &'w [(String, TableAction)],
+    first_nested: usize,
+    found: Option<usize>,
+}
 
 impl Prepared {
     pub(crate) fn opened_tables(&self) -> BTreeSet<OpenedTable> {
@@ -98,12 +102,15 @@ impl Connection {
         result
     }
 
-    /// Runs `work`, and also returns the first of these actions that it has done to a row, even if it has then failed.
-    pub(crate) fn watch_rows<'w, R>(
+    /// Runs `work`, and also returns the index of the first of these actions that it has done to a
+    /// row, even if it has then failed. Those from `first_nested` on do not count if the statement
+    /// itself does them.
+    pub(crate) fn watch_rows<R>(
         &self,
-        watched: &'w [(String, TableAction)],
+        watched: &[(String, TableAction)],
+        first_nested: usize,
         work: impl FnOnce() -> R,
-    ) -> (R, Option<&'w (String, TableAction)>) {
+    ) -> (R, Option<usize>) {
         /// Removes the hook, also if `work` panics.
         struct Hook(*mut c::sqlite3);
 
@@ -114,7 +121,11 @@ impl Connection {
             }
         }
 
-        let mut watch = Watch(watched, None);
+        let mut watch = Watch {
+            watched,
+            first_nested,
+            found: None,
+        };
         let hook = (!watched.is_empty()).then(|| {
             // SAFETY: the connection is open, and the hook is removed before the watch is used or dropped.
             unsafe {
@@ -124,13 +135,13 @@ impl Connection {
         });
         let result = work();
         drop(hook);
-        (result, watch.1.map(|at| &watched[at]))
+        (result, watch.found)
     }
 }
 
 unsafe extern "C" fn x_before_change(
     watch: *mut c_void,
-    _: *mut c::sqlite3,
+    connection: *mut c::sqlite3,
     change: c_int,
     database: *const c_char,
     table: *const c_char,
@@ -150,7 +161,11 @@ unsafe extern "C" fn x_before_change(
         c::SQLITE_UPDATE => TableAction::DataUpdate,
         _ => TableAction::DataDelete,
     };
-    if watch.1.is_none() && database == c"main" {
-        watch.1 = (watch.0.iter()).position(|it| it.1 == action && it.0 == table.to_string_lossy());
+    if watch.found.is_none() && database == c"main" {
+        let mut watched = watch.watched.iter();
+        let found = watched.position(|it| it.1 == action && it.0 == table.to_string_lossy());
+        // SAFETY: the hook may ask this of its connection.
+        let is_nested = unsafe { c::sqlite3_preupdate_depth(connection) } > 0;
+        watch.found = found.filter(|at| is_nested || *at < watch.first_nested);
     }
 }

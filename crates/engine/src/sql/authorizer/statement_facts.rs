@@ -35,10 +35,6 @@ pub(crate) struct StatementFacts {
     pub(crate) rows: bool,
     /// The tables that are changed or indexed, and the indexes that are rebuilt, also through triggers and foreign keys.
     pub(crate) written: Vec<String>,
-    /// The tables that a statement which writes reads through views and triggers, in lower case.
-    pub(crate) read_indirectly: Vec<String>,
-    /// A trigger inserts rows. If it does so with `SELECT *`, SQLite may not report the table that it reads.
-    pub(crate) trigger_inserts: bool,
     /// The statement itself writes to a table in which a tool records its migrations.
     pub(crate) writes_migrations: bool,
     /// One of its triggers calls `changes()`.
@@ -99,15 +95,9 @@ impl StatementFacts {
             c::SQLITE_INSERT | c::SQLITE_UPDATE | c::SQLITE_DELETE => {
                 self.rows = true;
                 self.analyzes |= action.first.is_some_and(|it| it.starts_with("sqlite_stat"));
-                self.trigger_inserts |= action.is_indirect && action.code == c::SQLITE_INSERT;
                 self.writes_migrations |=
                     !action.is_indirect && action.first.is_some_and(is_migration_table);
                 self.note_written(action);
-            }
-            c::SQLITE_READ if action.is_indirect && (self.rows || self.schema) => {
-                let table = action.first.map(str::to_ascii_lowercase);
-                let is_new = |it: &String| !self.read_indirectly.contains(it);
-                self.read_indirectly.extend(table.filter(is_new));
             }
             c::SQLITE_REINDEX => {
                 self.schema = true;

@@ -388,7 +388,7 @@ fn columns(connection: &Connection, table: &str) -> Result<Vec<Column>, Code> {
     Ok(columns)
 }
 
-pub(in crate::sql) fn count(connection: &Connection, table: &str) -> Result<u64, Code> {
+fn count(connection: &Connection, table: &str) -> Result<u64, Code> {
     let mut count = select(connection, "count(*)", table)?;
     count.step()?;
     Ok(count.integer(0).unsigned_abs())

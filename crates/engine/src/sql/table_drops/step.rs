@@ -33,7 +33,7 @@ pub(in crate::sql) struct CopyRows {
     /// The name after each `FROM` and `JOIN`.
     pub(super) sources: Vec<String>,
     /// Every word after the first `FROM`.
-    pub(in crate::sql) names: Vec<String>,
+    pub(super) names: Vec<String>,
 }
 
 impl Step {

@@ -5,7 +5,7 @@ use std::future::ready;
 use futures_util::future::Either;
 use futures_util::{FutureExt, TryFutureExt};
 use tidemark_host::Deadline;
-use tidemark_protocol::connection_state::{ForeignKeysPragma, TokenTag};
+use tidemark_protocol::connection_state::TokenTag;
 use tidemark_protocol::interactive::{Action, Mode, Step, StepResult};
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::sql::begins_with_write;
@@ -227,14 +227,14 @@ impl Caller<'_> {
     pub async fn note_foreign_keys(
         &self,
         database: DatabaseId,
-        pragma: ForeignKeysPragma,
+        are_on: bool,
         options: &RequestOptions,
     ) -> Result<Option<Why>, Failure> {
         if !self.may_write(database) || !self.rights(database).has(Right::Schema) {
             return Ok(None);
         }
         let (node, call) = (&self.guard.node, self.call(database, options.left()?, None));
-        node.note_foreign_keys(call, database, self.token_tag(), pragma)
+        node.note_foreign_keys(call, database, self.token_tag(), are_on)
             .await
     }
 
