@@ -90,7 +90,7 @@ impl Rule {
                 "doing it twice is like doing it once",
             )
             .or(column.exception("request ids")),
-            Self::ReusedIds if column.is_socket() => column.exception("request ids"),
+            Self::ReusedIds if column.is_socket() => Some("a message on a WebSocket has no id"),
             Self::ReusedIds if kind == Sql => None,
             Self::ReusedIds if kind != Restore && column.body.is_empty() => {
                 Some("it has no parameters, and `retries` tries another database")
