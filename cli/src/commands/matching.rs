@@ -18,7 +18,7 @@ use super::transfer::OutcomeUnknown;
 use crate::access::failure_kinds;
 use crate::output::{counted, first_few};
 use crate::progress::{Progress, with_spinner};
-use crate::terminal::{self, note};
+use crate::terminal;
 
 /// The time between two rounds.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -105,9 +105,13 @@ impl Matching {
         let mut databases = list(client, &pattern).await?;
         let has_matches = !databases.is_empty();
         for except in &args.except {
-            if has_matches && !databases.iter().any(|it| except.fits(&it.name)) {
-                note!("warning: --except '{except}' matches none of the databases of '{pattern}'");
-            }
+            // It may also name a copy of a template that lies outside the pattern.
+            ensure!(
+                !has_matches
+                    || databases.iter().any(|it| except.fits(&it.name))
+                    || !list(client, except).await?.is_empty(),
+                "--except '{except}' matches no database: correct it, or leave it out"
+            );
         }
         databases.retain(|it| !args.leaves_out(&it.name));
         ensure!(

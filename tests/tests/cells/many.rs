@@ -107,6 +107,12 @@ async fn a_rollout_is_tried_stopped_by_its_canary_and_names_what_failed_and_what
         "{behind:?}"
     );
     project.ok("migrations apply t-* --except t-1*", &[]).await;
+    for misspelt in ["t10", "t1*"] {
+        let refused = project
+            .fails("migrations apply t-* --except", &[misspelt])
+            .await;
+        assert!(refused.err.contains("matches no database"), "{refused:?}");
+    }
 
     for name in ["t-10", "t-11"] {
         api.query(name, "DELETE FROM users").ok().await;
