@@ -169,10 +169,10 @@ impl Consumer {
         if let (None, Some(path)) = (self.saved_cursor(), &args.cursor_file)
             && path.exists()
         {
-            note!(
-                "warning: '{}' is empty, so the stream begins at --since {}",
-                path.display(),
-                args.since
+            ensure!(
+                args.since != Since::Now,
+                "'{}' is empty, so changes may be skipped. Say where to begin with --since, or delete it to begin now",
+                path.display()
             );
         }
         let since = self.saved_cursor().map_or(args.since, Since::from);
@@ -227,7 +227,7 @@ impl Consumer {
     async fn follow(&mut self, source: &Source<'_>, mut range: Range) -> anyhow::Result<()> {
         let mut stream = source.open(&range, self.part_bytes).await?;
         if !range.adds_tables {
-            source.warn_of_missing(range.tables.as_ref()).await;
+            source.check_tables(range.tables.as_ref()).await?;
             if let Some(file) = &mut self.file {
                 file.save_tables(range.tables.clone())?;
             }

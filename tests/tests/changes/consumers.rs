@@ -223,12 +223,26 @@ async fn command_continues_across_restarts_of_the_node_and_of_itself() {
     assert_eq!(running.line().await["op"], "c");
     assert_eq!(running.end().await, Some(0));
 
-    let mistyped = ["changes", "--until", "now", "--tables", "T,tt"];
-    let output = node.command(folder.path(), &mistyped).await;
-    assert_eq!(
-        String::from_utf8_lossy(&output.stderr),
-        "warning: shop has no table 'tt' at present\n"
-    );
+    std::fs::write(folder.path().join("empty"), "").expect("write");
+    let url = node.url();
+    for (flags, said) in [
+        (&["--tables", "T,tt"][..], "shop has no table 'tt'"),
+        (
+            &["--cursor-file", "empty", "--post", &url],
+            "'empty' is empty",
+        ),
+    ] {
+        let words = [&["changes", "--until", "now"], flags].concat();
+        let output = node.command(folder.path(), &words).await;
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(said), "{error}");
+    }
+    batch(
+        node,
+        folder.path(),
+        &format!("changes --since {last} --until now --cursor-file empty"),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

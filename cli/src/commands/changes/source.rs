@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tidemark_client::{
     ChangeSet, ChangeStream, Client, Cursor, Database, Error, FailureKind, Moment, Past,
     SessionStart, Since,
@@ -176,19 +176,32 @@ impl<'a> Source<'a> {
         Ok(names.context("list the tables at the saved cursor")?.rows)
     }
 
-    /// Warns of tables that do not exist, as a typo would go unnoticed. Not an error: they may be created later.
-    pub(super) async fn warn_of_missing(&self, tables: Option<&Tables>) {
-        let session = self.database.session(SessionStart::Unconstrained);
+    /// Fails if a table does not exist and the stream ends now, for good. Otherwise it warns, as the
+    /// table may be created later, or have been dropped.
+    pub(super) async fn check_tables(&self, tables: Option<&Tables>) -> anyhow::Result<()> {
+        let ends_now =
+            self.args.until == Some(Moment::Ago(Duration::ZERO)) && self.args.cursor_file.is_none();
+        let start = if ends_now {
+            SessionStart::Primary
+        } else {
+            SessionStart::Unconstrained
+        };
+        let session = self.database.session(start);
         if let Some(tables) = tables
             && let Ok(existing) = session.prepare(TABLE_NAMES).all::<String>().await
         {
             for name in tables.names() {
                 if !existing.rows.iter().any(|it| it == name) {
-                    let database = self.database.name();
-                    note!("warning: {database} has no table '{name}' at present");
+                    let text = format!("{} has no table '{name}'", self.database.name());
+                    ensure!(
+                        !ends_now,
+                        "{text}: correct --tables, or give --until a bookmark"
+                    );
+                    note!("warning: {text} at present");
                 }
             }
         }
+        Ok(())
     }
 
     /// Adds a hint to the error if the node cannot continue from the saved cursor.
