@@ -65,9 +65,9 @@ pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
 
-    /// How fresh reads are: unconstrained, primary, none, or a bookmark to start from
-    #[arg(long, value_name = "HOW", default_value = "unconstrained")]
-    session: SessionMode,
+    /// How fresh reads are: unconstrained, primary, none, or a bookmark to start from [default: none, or unconstrained if the database has session reads]
+    #[arg(long, value_name = "HOW")]
+    session: Option<SessionMode>,
 
     /// How long a request may take, retries included; .branch, .history, .preview and .restore may take longer
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]

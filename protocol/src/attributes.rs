@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +104,7 @@ pub struct Attributes {
     /// The restrictions on the database's tokens.
     #[serde(flatten)]
     pub restrictions: Restrictions,
-    /// What a read without a bookmark sees. `None` means `session`.
+    /// What a read without a bookmark sees. `None` means `session`, but unlike that it is not passed on to a branch or a copy.
     #[serde(
         deserialize_with = "Reads::deserialize_stored",
         skip_serializing_if = "Option::is_none"
@@ -128,10 +128,10 @@ pub struct Attributes {
     pub foreign_keys_off: BTreeMap<String, u64>,
 }
 
-/// [`Attributes`] that take only a pointer's memory while they are empty, as those of most databases are.
+/// [`Attributes`] that take only a pointer's memory while they are empty or those of a new database, as most are.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Attributes", into = "Attributes")]
-pub struct BoxedAttributes(Option<Box<Attributes>>);
+pub struct BoxedAttributes(Option<Arc<Attributes>>);
 
 impl BoxedAttributes {
     /// Whether there is nothing to record.
@@ -152,13 +152,22 @@ impl Deref for BoxedAttributes {
 
 impl From<Attributes> for BoxedAttributes {
     fn from(attributes: Attributes) -> Self {
-        Self((!attributes.is_empty()).then(|| Box::new(attributes)))
+        static NEW: LazyLock<Arc<Attributes>> = LazyLock::new(|| {
+            Arc::new(Attributes {
+                reads: Some(Reads::Fresh),
+                ..Attributes::default()
+            })
+        });
+        Self((!attributes.is_empty()).then(|| match attributes == **NEW {
+            true => Arc::clone(&NEW),
+            false => Arc::new(attributes),
+        }))
     }
 }
 
 impl From<BoxedAttributes> for Attributes {
     fn from(boxed: BoxedAttributes) -> Self {
-        boxed.0.map(|attributes| *attributes).unwrap_or_default()
+        boxed.0.map(Arc::unwrap_or_clone).unwrap_or_default()
     }
 }
 

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use tidemark_client::SessionStart;
 use tidemark_protocol::{Bookmark, Moment};
 
 use super::mode::Mode;
@@ -34,7 +35,7 @@ pub(crate) const HELP: &str = "\
 .schema [TABLE]       The statements that made the tables, or one of them
 .session HOW          Begin a new session: unconstrained (the nearest copy, then never back in time),
                       primary (everything committed so far), a bookmark (not before that state),
-                      or none (no session: the primary answers everything)
+                      or none (no session: each read sees every acknowledged write)
 .status               What the node that answers says of itself
 .tables               Tables and views
 .timer [on|off]       Show what each request cost; so does .timing
@@ -128,6 +129,17 @@ pub(crate) enum DotCommandError {
         wants: &'static str,
         got: String,
     },
+}
+
+impl SessionMode {
+    pub(crate) fn start(&self) -> Option<SessionStart> {
+        match self {
+            Self::Unconstrained => Some(SessionStart::Unconstrained),
+            Self::Primary => Some(SessionStart::Primary),
+            Self::From(bookmark) => Some(SessionStart::Bookmark(bookmark.to_string())),
+            Self::None => None,
+        }
+    }
 }
 
 impl FromStr for SessionMode {

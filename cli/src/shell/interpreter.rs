@@ -54,7 +54,8 @@ pub(crate) struct Interpreter {
     mode: Mode,
     pub(super) escape_formulas: bool,
     pager: Pager,
-    scope: SessionMode,
+    /// Without one, the setting `reads` of the open database decides.
+    scope: Option<SessionMode>,
     /// The past state that queries read (`.at`), or `None` for the present.
     past: Option<Past>,
     timing: bool,
@@ -127,7 +128,7 @@ impl Interpreter {
         target: Target,
         deadline: Duration,
         form: OutputStyle,
-        scope: SessionMode,
+        scope: Option<SessionMode>,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             client: target.client(deadline)?,
@@ -296,7 +297,7 @@ impl Interpreter {
             }
             DotCommand::At(None) => self.read_at(None),
             DotCommand::At(Some(moment)) => self.read_at(Some(self.resolve_moment(moment).await?)),
-            DotCommand::Bookmark => self.bookmark(out)?,
+            DotCommand::Bookmark => self.bookmark(out).await?,
             DotCommand::Branch(name, at) => self.branch(&name, at).await?,
             DotCommand::Create(name) => self.create(&name).await?,
             DotCommand::Databases => self.databases(out).await?,
@@ -324,8 +325,8 @@ impl Interpreter {
             DotCommand::Undo => self.undo(out).await?,
             DotCommand::Schema(table) => self.schema(table, out).await?,
             DotCommand::Session(scope) => {
-                self.scope = scope;
-                self.begin_session(self.session_start());
+                self.begin_session(scope.start());
+                self.scope = Some(scope);
             }
             DotCommand::Status => self.status(out).await?,
             DotCommand::Tables => self.tables(out).await?,

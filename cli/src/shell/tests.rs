@@ -48,13 +48,7 @@ impl MockServer {
 
     fn interpreter(&self, form: OutputStyle) -> Interpreter {
         let deadline = Duration::from_secs(10);
-        Interpreter::new(
-            Target::at(&self.url),
-            deadline,
-            form,
-            SessionMode::Unconstrained,
-        )
-        .unwrap()
+        Interpreter::new(Target::at(&self.url), deadline, form, None).unwrap()
     }
 
     fn bodies(&self) -> Vec<String> {
@@ -269,7 +263,7 @@ async fn interactive_summary_has_rows_changes_region_role_and_state() {
 async fn session_command_begins_a_new_session() {
     let shop = database("shop");
     let one = (200, ONE_ROW);
-    let server = MockServer::start(&[(200, &shop), one, one, one, one]).await;
+    let server = MockServer::start(&[(200, &shop), one, one, one, one, one]).await;
     let mut interpreter = server.interpreter(OutputStyle::Tables);
     said(&mut interpreter, ".open shop").await.unwrap();
     said(&mut interpreter, "SELECT 1").await.unwrap();
@@ -278,7 +272,8 @@ async fn session_command_begins_a_new_session() {
     said(&mut interpreter, "SELECT 1").await.unwrap();
     said(&mut interpreter, ".session none").await.unwrap();
     said(&mut interpreter, "SELECT 1").await.unwrap();
-    assert!(said(&mut interpreter, ".bookmark").await.is_err());
+    let present = said(&mut interpreter, ".bookmark").await.unwrap();
+    assert_eq!(present.trim(), BOOKMARK);
 
     let asked = server.asked.lock();
     let sent: Vec<Option<&str>> = asked[1..]
@@ -296,6 +291,7 @@ async fn session_command_begins_a_new_session() {
             Some("first-unconstrained"),
             Some(BOOKMARK),
             Some("first-primary"),
+            None,
             None
         ]
     );

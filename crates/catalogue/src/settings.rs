@@ -201,7 +201,7 @@ pub fn restrict(database: LocalId, edit: &EditDatabase) -> [Statement; 2] {
 
 /// Returns the statements that change a database's setting `reads`.
 pub fn set_reads(database: LocalId, reads: Reads) -> [Statement; 2] {
-    let patch = serde_json::json!({ "reads": reads.unless_default() });
+    let patch = serde_json::json!({ "reads": reads });
     patch_attributes(database, &patch)
 }
 

@@ -21,7 +21,7 @@ impl Default for Settings {
             ("access", json!("full")),
             ("delete_protection", json!(false)),
             ("drop_protection", json!(true)),
-            ("reads", json!("session")),
+            ("reads", json!("fresh")),
             ("token_generation", json!(0)),
         ]))
     }
@@ -54,10 +54,11 @@ impl Settings {
         child
     }
 
-    /// Fails unless a database's description has these settings. It leaves out a protection that is off.
+    /// Fails unless a database's description has these settings. It leaves out `session` reads, and a protection that is off.
     pub(crate) fn check(&self, description: &Value) -> Result<(), Violation> {
         let mut described = Self::default();
         described.0.insert("drop_protection", json!(false));
+        described.0.insert("reads", json!("session"));
         described.apply(description);
         ensure!(
             described == *self,

@@ -1,7 +1,7 @@
 //! The commands that open, create, branch and delete databases.
 
 use anyhow::{Context as _, bail};
-use tidemark_client::{FailureKind, Moment, SessionStart};
+use tidemark_client::{DatabaseInfo, FailureKind, Moment, SessionStart};
 
 use super::{Confirmation, Interpreter, Open, OutputStyle};
 use crate::output;
@@ -29,7 +29,7 @@ impl Interpreter {
             .await
             .context("list databases")?;
         match databases.as_slice() {
-            [only] => self.use_database(&only.name),
+            [only] => self.open(&only.name).await?,
             _ if self.form != OutputStyle::Interactive => {}
             [] => note!("there is no database yet: .create NAME makes one"),
             several => note!(
@@ -60,13 +60,13 @@ impl Interpreter {
             }
             info => info?,
         };
-        self.use_database(&info.name);
+        self.use_database(&info);
         Ok(())
     }
 
     /// Opens a database, with a new connection and a new session.
-    fn use_database(&mut self, name: &str) {
-        let database = self.client.database(name);
+    fn use_database(&mut self, info: &DatabaseInfo) {
+        let database = self.client.database(&info.name);
         self.open = Some(Open {
             connection: database.connect(),
             database,
@@ -77,16 +77,11 @@ impl Interpreter {
             previewed: self.past,
             before_restore: None,
         });
-        self.begin_session(self.session_start());
-    }
-
-    pub(super) fn session_start(&self) -> Option<SessionStart> {
-        match &self.scope {
-            SessionMode::Unconstrained => Some(SessionStart::Unconstrained),
-            SessionMode::Primary => Some(SessionStart::Primary),
-            SessionMode::From(bookmark) => Some(SessionStart::Bookmark(bookmark.to_string())),
-            SessionMode::None => None,
-        }
+        let usual = match info.reads {
+            Some(_) => &SessionMode::None,
+            None => &SessionMode::Unconstrained,
+        };
+        self.begin_session(self.scope.as_ref().unwrap_or(usual).start());
     }
 
     /// Replaces the session of the open database. The connection stays.
@@ -99,8 +94,8 @@ impl Interpreter {
     }
 
     pub(super) async fn create(&mut self, name: &str) -> anyhow::Result<()> {
-        self.client.create_database(name).await?;
-        self.use_database(name);
+        let info = self.client.create_database(name).await?;
+        self.use_database(&info);
         Ok(())
     }
 
@@ -111,10 +106,10 @@ impl Interpreter {
             Some(moment) => Some(self.resolve_moment(moment).await?),
             None => self.past,
         };
-        self.client.branch_database(source, name, at).await?;
+        let info = self.client.branch_database(source, name, at).await?;
         // Return to the present: the new branch did not exist at the moment of `.at`.
         self.past = None;
-        self.use_database(name);
+        self.use_database(&info);
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! The commands that show tables, the schema, query plans, the bookmark and the node's status.
 
-use anyhow::bail;
 use tidemark_client::NodeStatus;
 use tidemark_protocol::table_rights::LISTING;
 
@@ -17,12 +16,14 @@ const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
     ORDER BY tbl_name, type DESC, name";
 
 impl Interpreter {
-    pub(super) fn bookmark(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
+    /// Prints the newest state that the session has seen. Without a session, that is the present one.
+    pub(super) async fn bookmark(&self, out: &mut Out<'_>) -> anyhow::Result<()> {
         let open = self.current_db()?;
-        let Some(session) = &open.session else {
-            bail!("there is no session: see .session");
+        let bookmark = match &open.session {
+            Some(session) => session.bookmark(),
+            None => open.database.prepare("SELECT 1").raw().await?.bookmark,
         };
-        match session.bookmark() {
+        match bookmark {
             Some(bookmark) => writeln!(out, "{bookmark}")?,
             None => writeln!(out, "nothing was read or written yet")?,
         }

@@ -45,6 +45,7 @@ async fn replica_that_is_held_back_misses_a_write_unless_reads_are_fresh() {
     primary.api().create("shop").await;
     let table = "CREATE TABLE t AS SELECT 'old' AS v";
     primary.api().query("shop", table).ok().await;
+    run(primary, "db edit shop --reads session").await;
     cluster.verified().await;
     let (mut baton, mut open) = (Value::Null, Socket::open(replica).await);
     assert_eq!(read_over_http(replica, &mut baton).await, "old");
@@ -80,8 +81,31 @@ async fn replica_that_is_held_back_misses_a_write_unless_reads_are_fresh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_way_to_read_a_new_database_misses_a_write_at_a_replica_that_is_held_back() {
+    let cluster = LaggingCluster::start(node_program(), 0).await;
+    let (primary, replica) = (&cluster.primary, &cluster.replicas[0]);
+    primary.api().create("shop").await;
+    let table = "CREATE TABLE t AS SELECT 'old' AS v";
+    primary.api().query("shop", table).ok().await;
+    cluster.verified().await;
+    assert_eq!(read_over_http(replica, &mut Value::Null).await, "old");
+    cluster.links[0].proxy.hold_streams(true);
+    write(primary, "unseen").await;
+
+    let path = "/tidemark/v1/databases/shop/query?sql=SELECT+v+FROM+t";
+    let got = replica.api().get(path).await.expect("the node answers");
+    assert_eq!(got.json["rows"], json!([["unseen"]]));
+    for words in [&["shell", "shop", SELECT][..], &["export", "shop"]] {
+        let ran = replica.command("/".as_ref(), words).await;
+        let printed = String::from_utf8_lossy(&ran.stdout);
+        assert!(printed.contains("unseen"), "{words:?}: {ran:?}");
+    }
+    assert_eq!(read_over_http(replica, &mut Value::Null).await, "unseen");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copies_inherit_reads_and_empty_databases_get_the_default() {
-    let cluster = Cluster::with_flags(node_program(), &[], &["--database-reads=fresh"]).await;
+    let cluster = Cluster::start(node_program(), &[]).await;
     let node = &cluster.primary;
     for (line, name, reads) in [
         ("db create a", "a", Some("fresh")),
