@@ -35,8 +35,15 @@ pub(crate) fn blank_table() -> Table {
 
 /// The warning for a double-quoted word that SQLite took for a string.
 pub(crate) fn double_quoted_string(word: &str) -> String {
-    format!(
-        "\"{word}\" names no column, so it was taken for a string; check its spelling, or put a string in single quotes. \
-         `tidemark db double-quotes --refuse` makes this an error"
-    )
+    format!("\"{word}\" names no column, so it was taken for a string")
+}
+
+/// Fails if SQLite took a double-quoted word for a string, which a database may allow.
+pub(crate) fn refuse_strings(words: &[String]) -> anyhow::Result<()> {
+    match words.first() {
+        Some(word) => anyhow::bail!(
+            "no such column: \"{word}\". If you mean a string, put it in single quotes"
+        ),
+        None => Ok(()),
+    }
 }

@@ -29,7 +29,7 @@ use self::ledger::Ledger;
 pub(crate) use self::local::{LocalSchema, mentions_statements, read_schema, without_rows};
 use self::many::{BulkMigrator, ManyArgs, RolloutArgs};
 use self::plan::Plan;
-pub(crate) use self::rebuilds::{RebuildCheck, StaleSearch};
+pub(crate) use self::rebuilds::{RebuildCheck, UnsafeRebuild};
 use super::db::find_database;
 use super::sizes;
 use super::statements::{self, Review};

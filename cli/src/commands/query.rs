@@ -1,13 +1,10 @@
 //! `tidemark query`: runs one SELECT on every database that matches a pattern, and prints all rows or none.
 
-mod double_quotes;
-mod word_use;
-
 use std::cell::Cell;
 use std::io::{self, BufWriter, Write as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tidemark_client::{FailureKind, MatchedDatabase, RawResult};
 use tidemark_convert::{RowFormat, RowWriter};
 use tidemark_engine::{FileError, SqliteFile};
@@ -17,7 +14,6 @@ use tidemark_protocol::render::{AnswerLimit, ResultSink};
 use tidemark_protocol::sql::{only_reads, statements};
 use tidemark_protocol::{Value, ValueRef};
 
-pub(super) use self::word_use::is_used_as_column;
 use super::matching::{Matching, MatchingArgs, Outcome, Outcomes};
 use crate::access::NodeArgs;
 use crate::output::{self, counted};
@@ -96,6 +92,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             ),
             result => result?,
         };
+        output::refuse_strings(&result.meta.double_quoted_strings)?;
         held.set(held.get() + result.rows.iter().flatten().map(bytes_of).sum::<usize>());
         ensure!(
             held.get() <= ROWS_BYTES_MAX,
@@ -103,11 +100,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         );
         Ok(result)
     };
-    let mut outcomes = matching
+    let outcomes = matching
         .each(&matching.databases, "asking", FAILURES_MAX, ask)
         .await;
-    let second_query = args.combine.as_deref().unwrap_or_default();
-    double_quotes::fail_missing_columns(&args.sql, second_query, &mut outcomes);
     let mut rows = join(outcomes)?;
     if let Some(sql) = &args.combine {
         let _progress = Progress::spinner("combining");
@@ -247,14 +242,8 @@ fn combine(Rows { columns, rows, .. }: Rows, sql: &str) -> anyhow::Result<Rows> 
         }
         read => read?,
     }
-    for word in &combined.strings {
-        ensure!(
-            !is_used_as_column(sql, word),
-            "{}. The table is results({columns})",
-            double_quotes::no_such_column(word)
-        );
-        note!("warning: --combine: \"{word}\" names no column, so it was taken for a string");
-    }
+    output::refuse_strings(&combined.strings)
+        .map_err(|error| anyhow!("{error}. The table is results({columns})"))?;
     Ok(combined)
 }
 

@@ -17,7 +17,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use tidemark_apps::{Definition, VIEW, near_marks, parse_statements, view_sql};
 use tidemark_migrations::folder::read_text;
 
-use self::compile::{MisspeltColumns, compile};
+use self::compile::compile;
 pub(super) use self::guards::FlawedGuard;
 pub(super) use self::old_clients::Released;
 pub(super) use self::review::{Installed, Review};
@@ -62,16 +62,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     } = args.command;
     let (definitions, mut schema) = (read(&file)?, project.local_schema(database.as_deref())?);
     let (mut compiled, mut mistakes) = (Vec::new(), 0);
-    let mut misspelt = MisspeltColumns::new();
     // A rule is compiled with each definition that requires it, but warned of once.
     let mut warned = BTreeSet::new();
     for definition in &definitions {
         let place = |line| format!("{}, line {line}: {}", file.display(), definition.name);
-        match compile(&mut schema, definition, &mut misspelt) {
+        match compile(&mut schema, definition) {
             Ok(it) => {
-                it.unknown_columns
+                it.warnings
                     .iter()
-                    .chain(&it.warnings)
                     .filter(|&warning| warned.insert(warning.clone()))
                     .for_each(|(line, text)| note!("warning: {} {text}", place(*line)));
                 compiled.push((definition, it.columns));
@@ -82,7 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
-    let guards = FlawedGuard::find(&definitions, Some(&schema), &misspelt);
+    let guards = FlawedGuard::find(&definitions, Some(&schema));
     for guard in &guards {
         let level = if guard.is_error() { "" } else { "warning: " };
         note!("{level}{}, line {}: {guard}", file.display(), guard.line);
@@ -127,16 +125,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 /// Returns the SQL of a migration that installs a file's named statements. `before` is the schema of the earlier migrations.
 pub(super) fn migration(file: &Path, mut before: Option<LocalSchema>) -> anyhow::Result<String> {
     let definitions = read(file)?;
-    let mut misspelt = MisspeltColumns::new();
     if let Some(schema) = &mut before {
         // A failure is no mistake yet, because the new migration may also change the schema.
         let compiled = definitions
             .iter()
-            .filter_map(|it| Some((it, compile(schema, it, &mut misspelt).ok()?.columns)));
+            .filter_map(|it| Some((it, compile(schema, it).ok()?.columns)));
         let compiled = Vec::from_iter(compiled);
         old_clients::warn(&schema.released, &definitions, &compiled);
     }
-    FlawedGuard::find(&definitions, before.as_ref(), &misspelt)
+    FlawedGuard::find(&definitions, before.as_ref())
         .iter()
         .for_each(FlawedGuard::warn);
     Ok(format!(

@@ -52,6 +52,7 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 use self::cache_size::CacheSize;
+pub(crate) use self::double_quotes::{DoubleQuotes, Work};
 use self::drop_check::DropCheck;
 use self::errors::own_error;
 pub(crate) use self::errors::{engine_error, failure, nul_byte_error};
@@ -177,6 +178,7 @@ pub(crate) struct Sql {
     /// A statement has changed the schema since [`Sql::take_schema_change`].
     has_changed_schema: bool,
     purpose: Purpose,
+    work: Work,
     /// The check of this transaction's `DROP TABLE` statements, once it has begun.
     drop_check: Option<Box<DropCheck>>,
     /// The vector index that a statement was writing when the transaction ran out of room.
@@ -241,6 +243,7 @@ impl Sql {
             rows_read: 0,
             has_changed_schema: false,
             purpose: Purpose::default(),
+            work: Work::default(),
             drop_check: None,
             large_index: None,
             cache_size: CacheSize::new(cache_kib),
@@ -290,6 +293,7 @@ impl Sql {
     /// Forgets the last transaction's savepoints, purpose and dropped tables. Call this when a transaction has begun.
     pub(crate) fn forget_last_transaction(&mut self) {
         (self.has_savepoints, self.purpose) = (false, Purpose::default());
+        self.work = Work::default();
         (self.drop_check, self.large_index) = (None, None);
     }
 

@@ -79,6 +79,9 @@ pub fn prepare(text: &str) -> anyhow::Result<String> {
     Ok(sql)
 }
 
+/// Goes before a migration, so that the node refuses its misspelt columns in any database.
+pub const CHECK_DOUBLE_QUOTES: &str = "PRAGMA check_double_quotes;";
+
 /// Returns what must go before a script, so that the node checks the rows of the other tables if it drops one.
 pub fn drop_check(sql: &str) -> Option<&'static str> {
     drops_table(sql).then_some("PRAGMA check_drops;")

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use tempfile::TempDir;
 // This links the library that rusqlite calls.
@@ -63,6 +64,13 @@ impl Judge {
         let path = self.folder.path().join(number.to_string());
         std::fs::write(&path, image.0.concat()).expect("write the judge's file");
         let connection = Connection::open(&path).expect("open the judge's file");
+        for place in [
+            DbConfig::SQLITE_DBCONFIG_DQS_DDL,
+            DbConfig::SQLITE_DBCONFIG_DQS_DML,
+        ] {
+            let refused = connection.set_db_config(place, false);
+            refused.expect("refuse double-quoted strings, as a new database does");
+        }
         // A file whose schema cannot be read fails here, and again in its first statement.
         let _ = connection.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF");
         Session {

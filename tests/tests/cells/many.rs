@@ -355,7 +355,7 @@ async fn a_query_gives_the_rows_of_all_databases_or_none() {
     .await;
     fails_with("query t-*", "SELECT debt FROM users", "Mend the cause").await;
     let string = r#"SELECT "id" FROM users WHERE "plan" = "p1""#;
-    project.ok("query t-*", &[string]).await;
+    fails_with("query t-*", string, r#"no such column: "p1""#).await;
     let twice = "SELECT min(n) AS n, max(n) AS n FROM results";
     for (sql, error) in [
         (twice, "another name"),

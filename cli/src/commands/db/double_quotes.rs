@@ -1,6 +1,5 @@
 //! `tidemark db double-quotes` shows or changes a database's `PRAGMA double_quoted_strings`.
 
-use anyhow::bail;
 use serde_json::json;
 use tidemark_client::Value;
 
@@ -13,10 +12,10 @@ const PRAGMA: &str = "PRAGMA double_quoted_strings";
 pub(super) struct Args {
     #[command(flatten)]
     database: OptionalDatabase,
-    /// Fail a statement with a double-quoted word that names no column
+    /// Fail a statement with a double-quoted word that names no column, as a new database does
     #[arg(long, conflicts_with = "allow")]
     refuse: bool,
-    /// Take such a word for a string, as a new database does
+    /// Take such a word for a string, except in `migrations apply`
     #[arg(long)]
     allow: bool,
 }
@@ -35,13 +34,7 @@ impl Databases {
             .last()
             .and_then(|result| result.rows.first());
         let name = &info.name;
-        // SQLite ignores a PRAGMA that it does not know.
-        let Some([Value::Integer(setting)]) = row.map(Vec::as_slice) else {
-            bail!(
-                "the leader of {name} does not know this setting: upgrade the nodes to 0.3.0 or later"
-            );
-        };
-        let allows = *setting != 0;
+        let allows = row.is_some_and(|it| it[..] != [Value::Integer(0)]);
         let verb = if allows { "allows" } else { "refuses" };
         self.print(
             &json!({ "database": name, "double_quoted_strings": allows }),

@@ -17,7 +17,7 @@ use tidemark_protocol::{Right, failure_texts};
 
 use super::ledger::{Ledger, ROW_MISSING_ERROR, ROW_MISSING_REASON};
 use super::plan::Plan;
-use super::rebuilds::{RebuildCheck, StaleSearch};
+use super::rebuilds::{RebuildCheck, UnsafeRebuild};
 use super::{Checks, DatabaseArgs, changed_files, checksums, local};
 use crate::commands::statements::{FlawedGuard, Installed};
 use crate::commands::transfer::{Refused, Target};
@@ -216,7 +216,10 @@ pub(super) async fn pending(
             );
         }
         let sql = Sql {
-            head: format!("{IGNORE_SIZE_LIMIT}{create}{check}"),
+            head: format!(
+                "{IGNORE_SIZE_LIMIT}{}{create}{check}",
+                script::CHECK_DOUBLE_QUOTES
+            ),
             rebuild: RebuildCheck::new(&body, skips_checks),
             body,
             record: format!("-- {unique}\n{record}"),
@@ -368,7 +371,7 @@ impl Migration {
                 }
                 Err(error) => error,
             };
-            if !error.is::<Refused>() && !error.is::<StaleSearch>() {
+            if !error.is::<Refused>() && !error.is::<UnsafeRebuild>() {
                 return Err(error.context(format!("apply {name} (it is safe to try again)")));
             }
             // The token lacks permission to create the checksum table. Retry without storing the checksum.
@@ -382,7 +385,7 @@ impl Migration {
             let now = now.with_context(|| format!("{name} did not run ({error})"))?;
             if now == *recorded {
                 ensure!(
-                    !error.is::<StaleSearch>(),
+                    !error.is::<UnsafeRebuild>(),
                     "{name} was not applied: {error}. To apply it as it is, give --skip-row-check {name}"
                 );
                 return Err(self.error_with_location(&script(""), &error.to_string()));

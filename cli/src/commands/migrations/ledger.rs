@@ -11,9 +11,7 @@ use tidemark_protocol::dump::quoted;
 
 use crate::access::NodeArgs;
 use crate::commands::transfer::{Refused, Target};
-use crate::output::double_quoted_string;
 use crate::progress::Progress;
-use crate::terminal::note;
 
 /// The prefix of the SQLite error with which [`Ledger::assert_recorded_sql`] fails if a migration's row is missing.
 pub(super) const ROW_MISSING_ERROR: &str = "integer overflow";
@@ -57,12 +55,7 @@ impl Ledger {
     ) -> anyhow::Result<Option<String>> {
         if self.sends_scripts {
             match self.client.run_script(&self.uuid, sql).await {
-                Ok(outcome) => {
-                    for word in &outcome.meta.double_quoted_strings {
-                        note!("warning: {name}: {}", double_quoted_string(word));
-                    }
-                    return Ok(outcome.bookmark);
-                }
+                Ok(outcome) => return Ok(outcome.bookmark),
                 Err(Error::Failed {
                     kind: FailureKind::Sql | FailureKind::Forbidden,
                     message,

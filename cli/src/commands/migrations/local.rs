@@ -1,6 +1,5 @@
 //! Applies all migrations to an empty database in a temporary folder, to learn the schema without a node.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
@@ -17,7 +16,6 @@ use tidemark_protocol::Value;
 use tidemark_protocol::render::{Discard, ResultSink, RowCollector};
 use tidemark_protocol::sql::{Verb, head, skip_to_statement, statements};
 
-use super::ledger::sql_literal;
 use crate::commands::statements::Released;
 
 /// How long one migration may take on the empty database.
@@ -32,8 +30,6 @@ const CREATE_STATEMENTS: &str = "SELECT sql FROM sqlite_schema WHERE sql NOTNULL
 pub(crate) struct LocalSchema {
     file: SqliteFile,
     _folder: TempDir,
-    /// The table or view and the name of each column that was dropped or renamed after a release of named statements.
-    pub(crate) removed_columns: BTreeSet<Vec<String>>,
     /// The named statements of the last migration that has any.
     pub(crate) released: Vec<Released>,
     pub(crate) tables: Vec<SchemaObject>,
@@ -108,13 +104,11 @@ impl LocalSchema {
         let mut schema = Self {
             file,
             _folder: temporary,
-            removed_columns: BTreeSet::new(),
             released: Vec::new(),
             tables: Vec::new(),
             triggers: Vec::new(),
             views: Vec::new(),
         };
-        let mut released_columns = BTreeSet::new();
         let is_release =
             |sql: &anyhow::Result<String>| sql.as_deref().is_ok_and(mentions_statements);
         let last_release = migrations.iter().rposition(|(_, sql)| is_release(sql));
@@ -127,28 +121,24 @@ impl LocalSchema {
                     _ => schema.file.run(script, Rules::Script, &mut Discard),
                 };
                 let mut ran = run(&script);
-                if matches!(&ran, Err(reason) if reason.contains("SQLITE_CONSTRAINT")) {
+                let is_about_rows = |it: &String| {
+                    it.contains("SQLITE_CONSTRAINT") || it.contains("no such column: \"")
+                };
+                if ran.as_ref().is_err_and(is_about_rows) {
                     ran = run(&without_rows(&script));
                 }
-                ran.map_err(|reason| anyhow!(reason))?;
-                anyhow::Ok(mentions_statements(&sql))
+                ran.map_err(|reason| anyhow!(reason))
             };
-            let is_release = apply().with_context(|| {
+            apply().with_context(|| {
                 format!(
                     "the schema is unknown, because {path} fails on an empty, temporary database"
                 )
             })?;
-            if is_release {
-                released_columns.extend(schema.columns()?);
-            }
             if last_release == Some(index) {
                 schema.read_objects()?;
                 schema.released = Released::all(&mut schema);
             }
         }
-        let present = schema.columns()?;
-        released_columns.retain(|column| !present.contains(column));
-        schema.removed_columns = released_columns;
         schema.read_objects()?;
         Ok(schema)
     }
@@ -169,18 +159,6 @@ impl LocalSchema {
             table: row[1].clone(),
             sql: row[2].clone(),
         })))
-    }
-
-    /// Returns the table or view and the name of each column. A view that has lost its table has none.
-    fn columns(&mut self) -> anyhow::Result<Vec<Vec<String>>> {
-        let query = "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_xinfo(t.name) c WHERE t.type = 'table'";
-        let mut columns = self.query_strings(query).map_err(anyhow::Error::msg)?;
-        for view in self.objects("view")? {
-            let view = sql_literal(&view.name);
-            let query = format!("SELECT {view}, name FROM pragma_table_xinfo({view})");
-            columns.extend(self.query_strings(&query).unwrap_or_default());
-        }
-        Ok(columns)
     }
 
     /// Runs or describes one statement. The error is SQLite's.

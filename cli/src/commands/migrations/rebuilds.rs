@@ -34,7 +34,7 @@ pub(crate) struct RebuildCheck {
 
 /// Why a migration was refused. Nothing of it was committed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StaleSearch {
+pub(crate) enum UnsafeRebuild {
     #[error("{0}. If a trigger or a unique index is meant to go, drop it before its table: `{1}`")]
     Loss(String, String),
     #[error(
@@ -58,7 +58,7 @@ impl RebuildCheck {
         }
     }
 
-    /// Runs the migration, and returns its result and warnings. It fails with [`StaleSearch`], or with an error of `send`.
+    /// Runs the migration, and returns its result and warnings. It fails with [`UnsafeRebuild`], or with an error of `send`.
     ///
     /// `script` returns the migration with the given line of statements after its own. `send` runs any SQL as one transaction.
     pub(crate) async fn run<T, F: Future<Output = anyhow::Result<T>>>(
@@ -71,7 +71,7 @@ impl RebuildCheck {
         if self.allows_harm {
             effects.searches.clear();
         } else if !effects.missing_drops.is_empty() {
-            return Err(StaleSearch::Loss(
+            return Err(UnsafeRebuild::Loss(
                 effects.warnings.join(". Also, "),
                 effects.missing_drops,
             )
@@ -81,7 +81,7 @@ impl RebuildCheck {
             let check = format!("SELECT /* search check 0 */ {};", fail_if("1"));
             let error = send(script(&check)).await.err();
             let own = error.filter(|it| !has_failed(0, it));
-            return Err(own.unwrap_or_else(|| StaleSearch::Unchecked(failure).into()));
+            return Err(own.unwrap_or_else(|| UnsafeRebuild::Unchecked(failure).into()));
         }
         // The loop ends, because each further round checks one index less.
         loop {
@@ -97,7 +97,7 @@ impl RebuildCheck {
                 Err(error) if has_failed(0, &error) => continue,
                 probed => probed?,
             };
-            return Err(StaleSearch::Search(quoted(&index)).into());
+            return Err(UnsafeRebuild::Search(quoted(&index)).into());
         }
     }
 

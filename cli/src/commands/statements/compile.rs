@@ -1,29 +1,22 @@
 //! Compiles a named statement with SQLite, to find its errors, its result columns and its full table scans.
 
-use std::collections::BTreeMap;
-
 use tidemark_apps::Definition;
 use tidemark_protocol::ValueRef;
 use tidemark_protocol::render::{AnswerLimit, Description, Interest, ResultSink};
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::columns::{Column, narrow, type_of};
-use super::guards::uses_as_column;
 use super::{constraints, traps};
 use crate::commands::migrations::LocalSchema;
+use crate::output::refuse_strings;
 
 /// A line of the file, and what is wrong there.
 pub(super) type Diagnostic = (usize, String);
-
-/// For the SQL of a guard, a double-quoted word that it uses as a column although it names none.
-pub(super) type MisspeltColumns = BTreeMap<String, String>;
 
 pub(super) struct Compiled {
     /// The columns of the last statement.
     pub(super) columns: Vec<Column>,
     pub(super) warnings: Vec<Diagnostic>,
-    /// The warnings of double-quoted words that name no column. Such a word can make a guard admit everybody.
-    pub(super) unknown_columns: Vec<Diagnostic>,
 }
 
 #[derive(Default)]
@@ -33,14 +26,13 @@ struct Described {
     is_volatile: bool,
 }
 
-/// Compiles each step of a named statement. It adds to `misspelt` even if a later step fails.
+/// Compiles each step of a named statement.
 pub(super) fn compile(
     schema: &mut LocalSchema,
     definition: &Definition,
-    misspelt: &mut MisspeltColumns,
 ) -> Result<Compiled, Diagnostic> {
     let mut described = Described::default();
-    let (mut warnings, mut unknown_columns) = (Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
     let (mut columns, mut is_volatile) = (Vec::new(), false);
     for step in &definition.steps {
         let failed = |message: String| (step.line, without_codes(&message).to_owned());
@@ -55,12 +47,8 @@ pub(super) fn compile(
         if step == definition.result_step() {
             columns = std::mem::take(&mut described.columns);
         }
-        let mut words = described.double_quoted_strings.iter();
-        if step.require.is_some()
-            && let Some(word) = words.find(|word| uses_as_column(&step.sql, word, &schema.views))
-        {
-            misspelt.insert(step.sql.clone(), word.clone());
-        }
+        // Such a word can make a guard admit everybody, so not even the database's setting allows it.
+        refuse_strings(&described.double_quoted_strings).map_err(|it| failed(it.to_string()))?;
         let names = |table: &str| has_name(&step.sql, table);
         if let Some(table) = schema.tables.iter().find(|it| {
             !step.only_reads && has_words(&it.sql, "CONFLICT", "REPLACE") && names(&it.name)
@@ -85,17 +73,6 @@ pub(super) fn compile(
             if has("INSTEAD", "OF") && step.require.is_some() {
                 warnings.push((step.line, format!("always fails its require if it runs the trigger {name}, because a view changes no row")));
             }
-        }
-        for word in described.double_quoted_strings.drain(..) {
-            let mut removed = schema.removed_columns.iter();
-            let reads_view = schema.views.iter().any(|(name, _)| names(name));
-            if removed.any(|it| (reads_view || names(&it[0])) && it[1].eq_ignore_ascii_case(&word))
-            {
-                return Err(failed(format!(
-                    "the column \"{word}\" was dropped or renamed, so SQLite would take the word for a string. If you mean one, use single quotes"
-                )));
-            }
-            unknown_columns.push((step.line, format!("takes \"{word}\" for a string, because it names no column: check its spelling, or use single quotes")));
         }
         let plan = schema
             .query_strings(&format!("EXPLAIN QUERY PLAN {}", step.sql))
@@ -146,11 +123,7 @@ pub(super) fn compile(
         (column.kind, column.may_be_null) = (Some(declared.kind), declared.is_optional);
         column.choices.clone_from(&declared.choices);
     }
-    Ok(Compiled {
-        columns,
-        warnings,
-        unknown_columns,
-    })
+    Ok(Compiled { columns, warnings })
 }
 
 /// Fails if a `-- conflict:` names no constraint, so that its word could never arrive.

@@ -4,9 +4,7 @@
 use tidemark_apps::{Definition, GuardFlaw, Step, parse_stored};
 use tidemark_protocol::sql::{tokens, unquoted};
 
-use super::compile::{MisspeltColumns, has_words, views_read};
 use crate::commands::migrations::LocalSchema;
-use crate::commands::query::is_used_as_column;
 use crate::terminal::note;
 
 /// A `-- require:` access check of a named statement that may not work as intended.
@@ -20,37 +18,19 @@ pub(crate) struct FlawedGuard {
     word: String,
     /// Whether a `let` or the result takes the columns of the guard's SELECT.
     has_used_columns: bool,
-    flaw: Flaw,
-}
-
-#[derive(Debug, derive_more::Display)]
-enum Flaw {
-    #[display("{_0}")]
-    Form(GuardFlaw),
-    #[display(
-        "may never fail, because \"{_0}\" names no column: check its spelling, or put a string in single quotes"
-    )]
-    MisspeltColumn(String),
+    flaw: GuardFlaw,
 }
 
 impl FlawedGuard {
     /// Checks all guards of these definitions. Without a schema it takes each view for a table.
-    pub(super) fn find(
-        definitions: &[Definition],
-        schema: Option<&LocalSchema>,
-        misspelt: &MisspeltColumns,
-    ) -> Vec<Self> {
+    pub(super) fn find(definitions: &[Definition], schema: Option<&LocalSchema>) -> Vec<Self> {
         let views = schema.map_or(&[][..], |it| &it.views);
         let mut found = Vec::new();
         for definition in definitions {
             found.extend(definition.steps.iter().filter_map(|step| {
                 let word = step.require.clone()?;
-                let flaw = match misspelt.get(&step.sql) {
-                    Some(column) => Flaw::MisspeltColumn(column.clone()),
-                    None => Flaw::Form(step.guard_flaw(views)?),
-                };
                 Some(Self {
-                    flaw,
+                    flaw: step.guard_flaw(views)?,
                     word,
                     has_used_columns: step.keeps > 0
                         || std::ptr::eq(step, definition.result_step()),
@@ -66,42 +46,24 @@ impl FlawedGuard {
     /// Checks the guards in the SQL of a migration, where each definition is a string.
     pub(crate) fn in_migration(sql: &str) -> Vec<Self> {
         let parsed = tokens(sql).filter_map(|it| parse_stored(&unquoted(it.text)).ok());
-        Self::find(
-            &Vec::from_iter(parsed.flatten()),
-            None,
-            &MisspeltColumns::new(),
-        )
+        Self::find(&Vec::from_iter(parsed.flatten()), None)
     }
 
     /// Whether the guard may admit everybody. Other flaws may be intentional, so they only get a warning.
     pub(crate) fn is_error(&self) -> bool {
-        matches!(
-            self.flaw,
-            Flaw::Form(GuardFlaw::AlwaysReturnsRow) | Flaw::MisspeltColumn(_)
-        ) || (matches!(self.flaw, Flaw::Form(GuardFlaw::SelectsCondition))
-            && !self.has_used_columns)
+        matches!(self.flaw, GuardFlaw::AlwaysReturnsRow)
+            || (matches!(self.flaw, GuardFlaw::SelectsCondition) && !self.has_used_columns)
     }
 
     /// Whether the guard has its flaw with these views too. Each has a name and its SQL.
     pub(super) fn is_flawed_with(&self, views: &[(String, String)]) -> bool {
         let definitions = parse_stored(&self.source).unwrap_or_default();
         let mut steps = definitions.iter().flat_map(|it| &it.steps);
-        let is_open = |step: &Step| match &self.flaw {
-            Flaw::MisspeltColumn(column) => uses_as_column(&step.sql, column, views),
-            Flaw::Form(flaw) => step.guard_flaw(views) == Some(*flaw),
-        };
+        let is_open = |step: &Step| step.guard_flaw(views) == Some(self.flaw);
         steps.any(|step| step.require.as_ref() == Some(&self.word) && is_open(step))
     }
 
     pub(crate) fn warn(&self) {
         note!("warning: {self}");
     }
-}
-
-/// Whether the SQL, or a view that it reads, uses a double-quoted word as a column.
-pub(super) fn uses_as_column(sql: &str, word: &str, views: &[(String, String)]) -> bool {
-    let read = views_read(sql, views);
-    // If one view has the word as an alias, another may mean that.
-    let has_alias = read.iter().any(|view| has_words(view, "AS", word));
-    is_used_as_column(sql, word) || !has_alias && read.iter().any(|it| is_used_as_column(it, word))
 }

@@ -3,7 +3,7 @@
 use tidemark_apps::{Definition, ValueType};
 
 use super::columns::Column;
-use super::compile::{MisspeltColumns, compile};
+use super::compile::compile;
 use super::read_installed;
 use crate::commands::migrations::LocalSchema;
 use crate::terminal::note;
@@ -19,7 +19,7 @@ impl Released {
     pub(crate) fn all(schema: &mut LocalSchema) -> Vec<Self> {
         let installed = read_installed(schema).unwrap_or_default();
         Vec::from_iter(installed.into_iter().map(|definition| {
-            let compiled = compile(schema, &definition, &mut MisspeltColumns::new());
+            let compiled = compile(schema, &definition);
             let columns = compiled.map(|it| it.columns).unwrap_or_default();
             Self {
                 definition,

@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow};
 use tidemark_apps::VIEW;
 use tidemark_client::{Client, FailureKind};
 
-use super::compile::{MisspeltColumns, compile};
+use super::compile::compile;
 use super::{FlawedGuard, SKIPPED_CHECKS, read_installed};
 use crate::commands::migrations::LocalSchema;
 
@@ -24,15 +24,10 @@ impl Review {
         let mut warnings = Vec::new();
         let guards = match schema {
             Ok(mut schema) => {
-                let (definitions, mut misspelt) =
-                    (read_installed(&mut schema)?, MisspeltColumns::new());
+                let definitions = read_installed(&mut schema)?;
                 for definition in &definitions {
-                    let name = &definition.name;
-                    let compiled = compile(&mut schema, definition, &mut misspelt);
-                    let compiled = compiled.map_err(|(_, reason)| anyhow!("{name}: {reason}"))?;
-                    for (_, text) in compiled.unknown_columns {
-                        warnings.push(format!("the named statement {name} {text}"));
-                    }
+                    compile(&mut schema, definition)
+                        .map_err(|(_, reason)| anyhow!("{}: {reason}", definition.name))?;
                 }
                 let program =
                     schema.query_strings(&format!("EXPLAIN SELECT name, source FROM {VIEW}"));
@@ -42,7 +37,7 @@ impl Review {
                 }) {
                     warnings.push(format!("{VIEW} reads a table, so any token that may write can change the named statements, without any check"));
                 }
-                FlawedGuard::find(&definitions, Some(&schema), &misspelt)
+                FlawedGuard::find(&definitions, Some(&schema))
             }
             // The real database may have tables that no migration creates.
             Err(error) => {

@@ -20,6 +20,7 @@ use tidemark_protocol::{Position, Right, Rights, Rules, Statement, Transaction};
 
 use super::{Owner, is_too_large, release_savepoints};
 use crate::error::{EngineError, ExecuteError};
+use crate::sql::Work;
 use crate::sql::run_control::{Control, Stamp};
 use crate::sql::{Access, RunError, RunOptions, Texts};
 
@@ -58,6 +59,7 @@ impl Owner {
     ) -> Result<R, ExecuteError> {
         self.begin(control)?;
         self.lock()?.bound(RECORD_BYTES_MAX);
+        self.sql.begin_work(Work::Revert);
         let disabled = self.sql.disable_triggers().map_err(ExecuteError::from);
         let done = disabled.and_then(|()| work(self));
         let ended = self.roll_back_open();

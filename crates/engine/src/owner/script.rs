@@ -32,10 +32,11 @@ use tidemark_protocol::{Right, Rights, Rules, Statement};
 
 use self::statements::{Located, Statements, locate};
 use self::virtual_tables::VirtualTable;
+use crate::error::EngineError;
 use crate::ffi::{Connection, MappedText, blank_out};
 use crate::files::sql_file::SqlFile;
 use crate::sql::run_control::Control;
-use crate::sql::{RunError, Texts, engine_error};
+use crate::sql::{DoubleQuotes, RunError, Sql, Texts, engine_error};
 
 /// The prefix of a dump's inserts into the schema table. Searching for it is cheap.
 const SCHEMA_INSERT: &str = "INSERT INTO sqlite_";
@@ -159,6 +160,17 @@ impl<'s> Script<'s> {
             Some(Rewritten::Statements(statements)) => Texts::of(statements),
             Some(Rewritten::File(text)) => Texts::of_file(text.text()),
         }
+    }
+
+    /// Returns the last rowid of `sqlite_schema` before a script. A new database gets its setting for double quotes here, if no
+    /// statement will make its first table.
+    pub(super) fn begin(&self, sql: &Sql) -> Result<Option<i64>, EngineError> {
+        if self.without.is_some() && sql.is_new()? {
+            sql.store_double_quotes(DoubleQuotes::Refused)?;
+        }
+        (self.rules == Rules::Script)
+            .then(|| sql.last_object())
+            .transpose()
     }
 
     /// Creates `sqlite_sequence` if the dump does. Call this before running any statement.

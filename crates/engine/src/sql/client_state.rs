@@ -14,6 +14,7 @@ use std::ffi::{CStr, CString};
 use tidemark_protocol::connection_state::{ConnectionState, Counters, FOREIGN_KEYS, is_on};
 use tidemark_protocol::{Right, Rules};
 
+use super::double_quotes::{DoubleQuotes, Work};
 use super::lost_pragma::LostPragma;
 use super::run::Run;
 use super::table_rights::{TableCheck, listing_of};
@@ -159,6 +160,12 @@ impl Sql {
                 }
                 c"SELECT 1 AS check_drops".to_owned()
             }
+            Pragma::CheckDoubleQuotes => {
+                if run.options.rules == Rules::Script {
+                    self.begin_work(Work::Migration);
+                }
+                NO_OP.to_owned()
+            }
             Pragma::IgnoreSizeLimit => {
                 let is_allowed = run.options.rights.has(Right::Administer);
                 self.purpose.is_migration |= is_allowed && value.as_deref().is_none_or(is_on);
@@ -182,9 +189,14 @@ impl Sql {
                 text(format!("SELECT {version} AS data_version"))
             }
             Pragma::DoubleQuotes => match value {
-                Some(value) => return self.prepare_double_quotes_change(is_on(value)),
+                Some(value) => {
+                    return self.prepare_double_quotes_change(match is_on(value) {
+                        true => DoubleQuotes::Allowed,
+                        false => DoubleQuotes::Refused,
+                    });
+                }
                 None => {
-                    let allows = u8::from(self.allows_double_quoted_strings()?);
+                    let allows = u8::from(self.double_quotes()? != DoubleQuotes::Refused);
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
                 }
             },

@@ -10,6 +10,7 @@ use tidemark_protocol::sql::{Head, Verb, first_statement, head, skip_to_statemen
 use tidemark_protocol::{Rules, Value};
 
 use super::client_state::NO_OP;
+use super::double_quotes::DoubleQuotes;
 use super::errors::{error_with_code, failure, nul_byte_error, own_error};
 use super::lost_pragma::LostPragma;
 use super::request_texts::Text;
@@ -259,7 +260,8 @@ impl Sql {
             (compiled, facts) = prepare();
         }
         // The double-quoted words may come from a schema that SQLite has just loaded.
-        let is_in_doubt = !facts.double_quoted.is_empty() && !run.allows_double_quotes;
+        let may_refuse = matches!(run.double_quotes, None | Some(DoubleQuotes::Refused));
+        let is_in_doubt = !facts.double_quoted.is_empty() && may_refuse;
         if !defines(head) && is_in_doubt {
             (compiled, facts) = prepare();
         }
@@ -315,8 +317,13 @@ impl Sql {
             if run.is_step_limited() {
                 return Err(RunError::Budget);
             }
-            let facts = prepared.facts_mut();
-            (facts.schema, facts.vacuum) = (true, true);
+            if self.is_new().map_err(RunError::Storage)? && !is_vacuum_into(sql) {
+                // There is nothing to free, and a version of its schema would end the database's being new.
+                prepared = self.substitute(NO_OP).map_err(RunError::Storage)?;
+            } else {
+                let facts = prepared.facts_mut();
+                (facts.schema, facts.vacuum) = (true, true);
+            }
         } else if self.connection.policy().as_d1 {
             // Let SQLite refuse the VACUUM, with the same message as D1.
         } else if is_vacuum_into(sql) {

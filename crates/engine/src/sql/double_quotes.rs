@@ -1,45 +1,86 @@
-//! Implements `PRAGMA double_quoted_strings`, which can stop SQLite from treating an unknown `"column"` as a string literal.
+//! Refuses an unknown `"column"`, which SQLite would take for a string.
 //!
-//! The setting is stored in the database header, so it is replicated and restored with the data. SQLite's own option is per
-//! connection, and cannot follow each snapshot's header, so it stays on. Instead the engine collects such strings while compiling a
-//! statement. If there are any, it reads the setting and may refuse the statement.
+//! `PRAGMA double_quoted_strings` is stored in the database header, so it is replicated and restored with the data. SQLite's own option
+//! is per connection, and cannot follow each snapshot's header, so it stays on. Instead the engine collects such strings while
+//! compiling a statement. If there are any, it reads the setting and may refuse the statement.
 
 use std::ffi::CString;
 
-use tidemark_protocol::sql::{tokens, unquoted};
+use tidemark_protocol::Rules;
+use tidemark_protocol::render::ResultSink;
+use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
 use super::errors::error_with_code;
+use super::purpose::creates_table_from_select;
 use super::run::Run;
 use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
 
-/// A marker that means that double-quoted strings are refused, stored in the header's default cache size field. That field is free:
-/// clients cannot set it, nodes ignore it, and `VACUUM` keeps it. Other programs see a harmless cache size.
-const REFUSE_MARKER: i64 = 2001;
+/// The setting, as the value of the header's default cache size field. That field is free: clients cannot set it, nodes ignore it,
+/// and `VACUUM` keeps it. Other programs see a harmless cache size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DoubleQuotes {
+    /// The database got its schema before 0.6.0, or is a plain file. It allows them, except in a transaction that changes the schema.
+    Unset = 0,
+    Refused = 2001,
+    Allowed = 2002,
+}
+
+/// What a transaction is, as far as that decides about its double-quoted strings.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Work {
+    #[default]
+    Ordinary,
+    SchemaChange,
+    /// `PRAGMA check_double_quotes` has run, so they are refused until the transaction itself allows them.
+    Migration,
+    /// The transaction brings back tables that the database has had.
+    Revert,
+}
 
 impl Sql {
-    /// Reads `double_quoted_strings` from the database header.
-    pub(super) fn allows_double_quoted_strings(&self) -> Result<bool, EngineError> {
-        Ok(self.pragma_integer("PRAGMA main.default_cache_size")? != REFUSE_MARKER)
+    /// Reads the setting. A database that has never had a schema is new, and stores [`DoubleQuotes::Refused`] with its first.
+    pub(super) fn double_quotes(&self) -> Result<DoubleQuotes, EngineError> {
+        let stored = self.internal_integer("PRAGMA main.default_cache_size")?;
+        Ok(if stored == DoubleQuotes::Allowed as i64 {
+            DoubleQuotes::Allowed
+        } else if stored == DoubleQuotes::Refused as i64 || self.is_new()? {
+            DoubleQuotes::Refused
+        } else {
+            DoubleQuotes::Unset
+        })
+    }
+
+    pub(crate) fn is_new(&self) -> Result<bool, EngineError> {
+        Ok(self.internal_integer("PRAGMA main.schema_version")? == 0)
+    }
+
+    pub(crate) fn begin_work(&mut self, work: Work) {
+        self.work = self.work.max(work);
     }
 
     /// Returns the statement that changes the setting. Call [`Sql::bump_schema_version`] when it has run.
     pub(super) fn prepare_double_quotes_change(
         &self,
-        allows: bool,
+        setting: DoubleQuotes,
     ) -> Result<Prepared, EngineError> {
         self.read_schema();
-        let cache = self.pragma_integer("PRAGMA main.cache_size")?;
-        let value = if allows { 0 } else { REFUSE_MARKER };
-        let mut prepared = self.substitute(&to_c_string(&format!(
-            "PRAGMA main.default_cache_size={value}"
-        )))?;
+        let cache = self.internal_integer("PRAGMA main.cache_size")?;
+        let set = format!("PRAGMA main.default_cache_size={}", setting as i64);
+        let mut prepared = self.substitute(&to_c_string(&set))?;
         // Restore the connection's cache size, which compiling that PRAGMA has changed.
-        self.pragma_integer(&format!("PRAGMA main.cache_size={cache}"))?;
+        self.internal_integer(&format!("PRAGMA main.cache_size={cache}"))?;
         let facts = prepared.facts_mut();
         (facts.schema, facts.sets_double_quotes) = (true, true);
         Ok(prepared)
+    }
+
+    /// Stores the setting, in a transaction that changes the schema anyway.
+    pub(crate) fn store_double_quotes(&self, setting: DoubleQuotes) -> Result<(), EngineError> {
+        let mut prepared = self.prepare_double_quotes_change(setting)?;
+        let stored = self.connection.internally(|| prepared.run_to_end());
+        stored.map_err(|code| engine_error(&self.connection, code, "change a setting"))
     }
 
     /// Gives the schema a new version, so that watched queries run again.
@@ -48,36 +89,62 @@ impl Sql {
             .map_err(|code| engine_error(&self.connection, code, "change a setting"))
     }
 
-    fn pragma_integer(&self, pragma: &str) -> Result<i64, EngineError> {
+    fn internal_integer(&self, sql: &str) -> Result<i64, EngineError> {
         let connection = &self.connection;
         let read = connection.internally(|| {
-            let mut prepared = connection.prepare_internal(&to_c_string(pragma))?;
+            let mut prepared = connection.prepare_internal(&to_c_string(sql))?;
             prepared.step().map(|_| prepared.integer(0))
         });
         read.map_err(|code| engine_error(connection, code, "read a setting"))
     }
 
-    /// Fails if the statement has a double-quoted string that the database refuses.
+    /// Whether the running request is an import, whose schema means what it does in SQLite.
+    fn is_import(&self) -> bool {
+        let policy = self.connection.policy();
+        policy.rules == Rules::Script && !policy.is_connected && self.work != Work::Migration
+    }
+
+    /// Fails if the statement has a double-quoted string that the database or the transaction refuses.
     pub(super) fn check_double_quotes(
         &self,
         prepared: &Prepared,
         statement: usize,
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
-        let Some(word) = prepared.facts().double_quoted.first() else {
+        let facts = prepared.facts();
+        let Some(first) = facts.double_quoted.first() else {
             return Ok(());
         };
-        if !run.allows_double_quotes {
-            let allows = self.allows_double_quoted_strings();
-            run.allows_double_quotes = allows.map_err(RunError::Storage)?;
-        }
-        if run.allows_double_quotes {
+        let head = head(prepared.sql());
+        let is_definition = head.verb == Verb::Create && !creates_table_from_select(head);
+        if is_definition && (self.work == Work::Revert || self.is_import()) {
             return Ok(());
         }
+        let setting = match run.double_quotes {
+            Some(setting) => setting,
+            None => *(run.double_quotes).insert(self.double_quotes().map_err(RunError::Storage)?),
+        };
+        let is_migration = self.work == Work::Migration
+            || (setting == DoubleQuotes::Unset && (facts.schema || self.work != Work::Ordinary));
+        let refused = match setting {
+            DoubleQuotes::Refused => Some(first),
+            // The strings in the database's views and triggers are not the migration's.
+            _ if is_migration => {
+                (facts.double_quoted.iter()).find(|it| has_word(prepared.sql(), it))
+            }
+            DoubleQuotes::Unset | DoubleQuotes::Allowed => None,
+        };
+        let Some(word) = refused else {
+            return Ok(());
+        };
+        let remedy = match self.work {
+            Work::Migration => "begin the migration with",
+            Work::Ordinary | Work::SchemaChange | Work::Revert => "run",
+        };
         // The message begins like SQLite's own.
         let message = format!(
-            "no such column: \"{word}\" - should this be a string literal in single-quotes? This database has PRAGMA \
-             double_quoted_strings = OFF"
+            "no such column: \"{word}\" - should this be a string literal in single-quotes? To allow such strings in this \
+             database, {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
     }
@@ -95,15 +162,57 @@ impl Sql {
         }
         // Keep only the statement's own words. Others may come from the schema, which SQLite has loaded meanwhile.
         let mut words = take_double_quoted_strings();
-        words.retain(|word| {
-            let mut inner = tokens(prepared.sql()).skip_while(|token| !token.is("("));
-            inner.any(|token| token.text.starts_with('"') && unquoted(token.text) == *word)
-        });
+        let sql = prepared.sql();
+        let inner = tokens(sql).find(|token| token.is("("));
+        words.retain(|word| inner.is_some_and(|it| has_word(&sql[it.end()..], word)));
         prepared.facts_mut().double_quoted = words;
         self.check_double_quotes(prepared, statement, run)
     }
+
+    /// Returns the last rowid of `sqlite_schema`.
+    pub(crate) fn last_object(&self) -> Result<i64, EngineError> {
+        self.internal_integer("SELECT max(rowid) FROM main.sqlite_schema")
+    }
+
+    /// Puts the strings of the views and triggers that an import has made after `last_object` into single quotes. SQLite compiles
+    /// those anew for each statement that uses them, which would be refused.
+    pub(crate) fn requote_imported(
+        &self,
+        last_object: i64,
+        sink: &mut impl ResultSink,
+    ) -> Result<(), EngineError> {
+        let new =
+            format!("rowid > {last_object} AND type IN ('view', 'trigger') AND instr(sql, '\"')");
+        if !self.is_import()
+            || self.internal_integer(&format!(
+                "SELECT count(*) FROM main.sqlite_schema WHERE {new}"
+            ))? == 0
+            || self.double_quotes()? != DoubleQuotes::Refused
+        {
+            return Ok(());
+        }
+        let update = to_c_string(&format!(
+            "UPDATE main.sqlite_schema SET sql = sqlite_rename_quotefix('main', sql) WHERE {new}"
+        ));
+        let connection = &self.connection;
+        let _account = connection.open_account();
+        let requote = || {
+            take_double_quoted_strings();
+            connection.with_internal_functions(|| connection.run_internal(&update))?;
+            Ok(take_double_quoted_strings())
+        };
+        let words = with_writable_schema(connection, requote).flatten();
+        for word in words.map_err(|code| engine_error(connection, code, "import a view into"))? {
+            sink.double_quoted_string(&word);
+        }
+        Ok(())
+    }
+}
+
+fn has_word(sql: &str, word: &str) -> bool {
+    tokens(sql).any(|token| token.text.starts_with('"') && unquoted(token.text) == word)
 }
 
 fn to_c_string(sql: &str) -> CString {
-    CString::new(sql).expect("our PRAGMAs have no zero byte")
+    CString::new(sql).expect("our statements have no zero byte")
 }

@@ -66,7 +66,7 @@ pub(super) fn is_migration_table(name: &str) -> bool {
     MIGRATION_TABLES.into_iter().any(has)
 }
 
-fn creates_table_from_select(head: Head<'_>) -> bool {
+pub(super) fn creates_table_from_select(head: Head<'_>) -> bool {
     let table = head.table().filter(|_| head.verb == Verb::Create);
     table.is_some_and(|table| tokens(table.rest).next().is_some_and(|it| it.is("AS")))
 }

@@ -8,6 +8,7 @@ use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStat
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, TableRights, Value, ValueRef};
 
 use super::alter_table::Alteration;
+use super::double_quotes::{DoubleQuotes, Work};
 use super::errors::{error_with_code, failure, own_error};
 use super::kept_values::KeptValues;
 use super::lost_pragma::{LostPragma, cascades};
@@ -53,8 +54,8 @@ pub(super) struct Run<'a> {
     pub(super) skipped_foreign_keys: bool,
     /// A statement has written to the database `temp`.
     pub(super) had_temporary: bool,
-    /// The database is known to allow double-quoted strings.
-    pub(super) allows_double_quotes: bool,
+    /// The database's setting, once it has been read.
+    pub(super) double_quotes: Option<DoubleQuotes>,
     pub(super) kept: KeptValues,
     /// The client expects that foreign keys are off.
     pub(super) lost_pragma: Option<LostPragma>,
@@ -84,7 +85,7 @@ impl<'a> Run<'a> {
             has_open_begin: false,
             skipped_foreign_keys: false,
             had_temporary: false,
-            allows_double_quotes: false,
+            double_quotes: None,
             kept: KeptValues::default(),
             lost_pragma: None,
             tables: None,
@@ -186,7 +187,8 @@ impl Sql {
             Access::Write if schema || analyzes => self.begin_schema_change(),
             Access::Write | Access::Read => {}
         }
-        run.allows_double_quotes &= !sets_double_quotes && !savepoint;
+        run.double_quotes
+            .take_if(|_| sets_double_quotes || savepoint);
         if !is_read_only {
             let changed = prepared
                 .facts()
@@ -285,6 +287,7 @@ impl Sql {
         }
         if sets_double_quotes {
             self.bump_schema_version().map_err(RunError::Storage)?;
+            self.work = Work::Ordinary;
         }
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;
@@ -310,7 +313,12 @@ impl Sql {
             Some(before) => self.schema_version().map_err(RunError::Storage)? != before,
             None => writes_header,
         };
+        if schema_changed && schema_before == Some(0) {
+            let stored = self.store_double_quotes(DoubleQuotes::Refused);
+            stored.map_err(RunError::Storage)?;
+        }
         if schema_changed {
+            self.begin_work(Work::SchemaChange);
             self.has_changed_schema = true;
             // The facts of cached statements describe the old triggers and views.
             self.cached.clear();

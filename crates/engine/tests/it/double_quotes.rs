@@ -3,16 +3,17 @@
 use tidemark_engine::{ExecuteError, ReadError};
 use tidemark_protocol::{Right, Rights, Rules};
 
+use crate::scripts::{import, try_import};
 use crate::support::{Node, Rows, soon, stamp, statement};
 
 const SETTING: &str = "PRAGMA double_quoted_strings";
 const REFUSE: &str = "PRAGMA double_quoted_strings = OFF";
+const ALLOW: &str = "PRAGMA double_quoted_strings = ON";
 const QUERY: &str = r#"SELECT count(*) FROM p WHERE "deletedAt" IS NOT NULL"#;
 const DELETE: &str = r#"DELETE FROM p WHERE "deletedAt" IS NOT NULL"#;
 const REFUSAL: &str = r#"no such column: "deletedAt""#;
 /// The table has a double-quoted string of its own, which SQLite reports whenever it reads the schema.
-const TABLE: &str =
-    r#"CREATE TABLE p(id, deleted_at, CHECK (id <> "none")); INSERT INTO p VALUES (1, NULL)"#;
+const TABLE: &str = r#"PRAGMA double_quoted_strings = ON; CREATE TABLE p(id, deleted_at, CHECK (id <> "none")); INSERT INTO p VALUES (1, NULL)"#;
 
 fn strings(rows: &Rows) -> &[String] {
     &rows.statements.last().unwrap().double_quoted_strings
@@ -28,7 +29,78 @@ fn check_read_is_refused(node: &Node) {
 }
 
 #[test]
-fn by_default_they_work_and_are_reported() {
+fn a_new_database_refuses_them_whatever_comes_first() {
+    let table = "CREATE TABLE p(id, deleted_at)";
+    for first in [
+        "SELECT 1",
+        "VACUUM",
+        "ANALYZE",
+        "PRAGMA user_version = 1",
+        "CREATE VIEW v AS SELECT 1",
+        "DROP TABLE IF EXISTS p",
+    ] {
+        let mut node = Node::new();
+        if let (Some(made), _) = node.execute(first) {
+            node.owner.apply_pending(made.header().next.seq).unwrap();
+        }
+        assert!(
+            node.refused(r#"SELECT "deletedAt" "#).starts_with(REFUSAL),
+            "{first}"
+        );
+        assert!(
+            node.refused(&format!("{table}; {DELETE}")).contains(ALLOW),
+            "{first}"
+        );
+        node.commit(table);
+        check_read_is_refused(&node.reopen());
+    }
+}
+
+#[test]
+fn a_migration_refuses_its_own_unless_it_allows_them() {
+    let mut node = Node::new();
+    node.commit(&format!(
+        r#"{TABLE}; CREATE VIEW old AS SELECT "text" FROM p"#
+    ));
+    let migration = |sql: &str| format!("PRAGMA check_double_quotes; {sql}");
+    for sql in [DELETE, r#"CREATE UNIQUE INDEX i ON p("deletedAt")"#] {
+        let error = try_import(&mut node, &migration(sql))
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(REFUSAL) && error.contains(ALLOW), "{error}");
+    }
+    import(&mut node, &migration("CREATE TABLE q AS SELECT * FROM old"));
+    import(&mut node, &migration(&format!("{ALLOW}; {DELETE}")));
+}
+
+#[test]
+fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
+    let dump = r#"CREATE TABLE p(id, deleted_at, state CHECK (state <> "none"));
+        CREATE INDEX open ON p("id") WHERE state = "open";
+        CREATE VIEW early AS SELECT "id" FROM late WHERE state = "open";
+        CREATE VIEW late AS SELECT * FROM "p";
+        CREATE VIEW broken AS SELECT "a" FROM missing;
+        CREATE TRIGGER opens AFTER INSERT ON p BEGIN UPDATE p SET state = "open" WHERE "id" = new.id; END;"#;
+    let counters = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);";
+    for text in [dump.to_owned(), format!("{counters}{dump}")] {
+        let mut node = Node::new();
+        let results = import(&mut node, &text);
+        assert_eq!(
+            results[0]["meta"]["double_quoted_strings"],
+            serde_json::json!(["none", "open"])
+        );
+        node.commit("INSERT INTO p (id) VALUES (7)");
+        assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
+        check_read_is_refused(&node);
+        for sql in [DELETE, r#"CREATE TABLE q AS SELECT "deletedAt" FROM p"#] {
+            let error = try_import(&mut node, sql).unwrap_err().to_string();
+            assert!(error.contains(REFUSAL), "{error}");
+        }
+    }
+}
+
+#[test]
+fn where_they_are_allowed_they_are_reported() {
     let mut node = Node::new();
     node.commit(TABLE);
     assert_eq!(node.read(SETTING).1.integer(), 1);

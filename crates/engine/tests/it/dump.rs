@@ -288,14 +288,6 @@ fn an_export_makes_the_same_database_again() {
 }
 
 #[test]
-fn an_export_keeps_the_refusal_of_double_quoted_strings() {
-    let (mut node, mut again) = (Node::new(), Node::new());
-    node.commit("CREATE TABLE t(a CHECK (a <> \"old\")); PRAGMA double_quoted_strings = OFF");
-    import(&mut again, &export(&node));
-    assert_eq!(again.read("PRAGMA double_quoted_strings").1.integer(), 0);
-}
-
-#[test]
 fn what_constraints_need_comes_before_or_with_the_rows() {
     let mut node = Node::new();
     node.commit(

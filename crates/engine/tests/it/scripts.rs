@@ -17,7 +17,7 @@ fn sink() -> ScriptRenderer {
     ScriptRenderer::new(&served_by)
 }
 
-fn try_import(
+pub(crate) fn try_import(
     node: &mut Node,
     text: &str,
 ) -> Result<(Option<Transaction>, serde_json::Value), ExecuteError> {
@@ -31,7 +31,7 @@ fn try_import(
     Ok((made, results))
 }
 
-fn import(node: &mut Node, text: &str) -> serde_json::Value {
+pub(crate) fn import(node: &mut Node, text: &str) -> serde_json::Value {
     let (made, results) = try_import(node, text).expect("a valid file");
     let made = made.expect("it writes").header().next;
     node.owner.apply_pending(made.seq).expect("flushed");

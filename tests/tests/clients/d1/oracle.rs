@@ -45,6 +45,8 @@ async fn answers_are_those_of_the_bundled_d1_but_for_what_is_listed() {
     let mut found = Differences::default();
     for group in &corpus.groups {
         tidemark.create(&group.database).await;
+        let as_d1 = "PRAGMA double_quoted_strings = ON";
+        tidemark.query(&group.database, as_d1).ok().await;
         for request in &group.requests {
             let theirs = ask(bundled.api(), &group.database, request).await;
             let ours = ask(&tidemark, &group.database, request).await;

@@ -107,10 +107,10 @@ await refused("migrate", { database: branch, sql: "ALTER TABLE orders RENAME not
 await ok("migrate", { database: branch, sql: `CREATE VIEW shown AS SELECT * FROM orders; ${mine.replace("FROM orders", "FROM shown")}` });
 await refused("migrate", { database: branch, sql: "PRAGMA legacy_alter_table = ON; ALTER TABLE orders RENAME TO sales" }, "no such table: main.orders");
 const withinTransaction = "BEGIN; PRAGMA foreign_keys = OFF; PRAGMA legacy_alter_table = ON; ALTER TABLE customers RENAME TO old; DROP TABLE old; COMMIT;";
-const adds = release("add", "VERSION 2;\n-- name: add\nINSERT INTO orders (customer, note) VALUES ($sub, \"new\");");
+const adds = release("add", "VERSION 2;\n-- name: add\nINSERT INTO orders (customer, note) VALUES ($sub, 'new');");
 await ok("migrate", { database: branch, sql: adds });
 await refused("migrate", { database: branch, sql: withinTransaction }, "add: no such table: main.old");
-await refused("migrate", { database: branch, sql: "PRAGMA double_quoted_strings = OFF" }, "named statement that cannot run");
+await refused("migrate", { database: branch, sql: 'DELETE FROM orders WHERE "notes" NOTNULL' }, "no such column");
 await ok("migrate", { database: branch, sql: mine });
 const open = release("all", "VERSION 2;\n-- name: all\n-- require: not_staff\nSELECT EXISTS (SELECT 1 FROM customers WHERE id = $sub);\nSELECT * FROM orders;");
 await refused("migrate", { database: branch, sql: open }, "not_staff");

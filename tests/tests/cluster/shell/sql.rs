@@ -35,9 +35,17 @@ async fn with_table() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_misspelt_column_is_warned_of_until_the_database_refuses_it() {
+async fn a_misspelt_column_is_refused_until_the_database_allows_strings() {
     let cluster = with_table().await;
     let node = &cluster.replicas[0];
+    tidemark(node, true, &["db", "branch", "shop", "copy"]).await;
+    for (database, sql) in [("shop", QUERY), ("shop", UPDATE), ("copy", QUERY)] {
+        let said = shell(node, false, database, &[sql]).await;
+        assert!(said.contains(REFUSAL), "{said}");
+    }
+
+    let said = tidemark(node, true, &["db", "double-quotes", "shop", "--allow"]).await;
+    assert!(said.contains("shop allows"), "{said}");
     for sql in [QUERY, UPDATE] {
         let said = shell(node, true, "shop", &[sql]).await;
         assert!(said.contains(WARNING), "{said}");
@@ -47,19 +55,17 @@ async fn a_misspelt_column_is_warned_of_until_the_database_refuses_it() {
     let folder = tempfile::tempdir().expect("make a directory");
     std::fs::write(folder.path().join("0001_raise.sql"), UPDATE).expect("write");
     let path = folder.path().to_str().expect("text");
-    let said = tidemark(node, true, &["migrations", "apply", "shop", "--dir", path]).await;
-    assert!(said.contains(WARNING), "{said}");
+    for words in [
+        &["migrations", "apply", "shop", "--dir", path][..],
+        &["query", "sho*", QUERY],
+    ] {
+        let said = tidemark(node, false, words).await;
+        assert!(said.contains(REFUSAL), "{said}");
+    }
 
     let said = tidemark(node, true, &["db", "double-quotes", "shop", "--refuse"]).await;
     assert!(said.contains("shop refuses"), "{said}");
-    tidemark(node, true, &["db", "branch", "shop", "copy"]).await;
-    for (database, sql) in [("shop", QUERY), ("shop", UPDATE), ("copy", QUERY)] {
-        let said = shell(node, false, database, &[sql]).await;
-        assert!(said.contains(REFUSAL), "{said}");
-    }
-    let said = tidemark(node, true, &["db", "double-quotes", "shop", "--allow"]).await;
-    assert!(said.contains("shop allows"), "{said}");
-    shell(node, true, "shop", &[QUERY]).await;
+    shell(node, false, "shop", &[QUERY]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

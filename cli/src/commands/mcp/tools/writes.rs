@@ -14,12 +14,12 @@ use tidemark_client::{
 use tidemark_migrations::{script, sections};
 use tidemark_protocol::failure_texts;
 use tidemark_protocol::pattern::AGENT_MARK;
-use tidemark_protocol::sql::{Verb, head, statements};
+use tidemark_protocol::sql::{head, statements};
 
 use super::{Answer, Tools, own, read_only, with_differences};
 use crate::commands::db::find_database;
 use crate::commands::migrations::{
-    LocalSchema, RebuildCheck, StaleSearch, mentions_statements, read_schema, without_rows,
+    LocalSchema, RebuildCheck, UnsafeRebuild, mentions_statements, read_schema, without_rows,
 };
 use crate::commands::statements::{Installed, Review};
 use crate::moment::{self, short};
@@ -127,7 +127,11 @@ impl Tools {
             notes.push("the SQL below `-- Down` was left out".to_owned());
         }
         let installed = Installed::read(&self.client, &info.uuid).await?;
-        let check = script::drop_check(&sql).unwrap_or_default();
+        let check = [
+            script::CHECK_DOUBLE_QUOTES,
+            script::drop_check(&sql).unwrap_or_default(),
+        ]
+        .concat();
         let before = self.client.current_bookmark(&info.uuid).await?;
         let (client, uuid) = (&self.client, &*info.uuid);
         let send = |sql: String| async move { anyhow::Ok(client.run_script(uuid, &sql).await?) };
@@ -140,7 +144,7 @@ impl Tools {
         let ran = rebuild.run((client, uuid), script, send).await;
         let (outcome, warnings) = ran.map_err(|error| match error.downcast::<Error>() {
             Ok(error) => explain(error, before),
-            Err(error) if error.is::<StaleSearch>() => error.context(own("nothing was changed")),
+            Err(error) if error.is::<UnsafeRebuild>() => error.context(own("nothing was changed")),
             Err(error) => error,
         })?;
         notes.extend(warnings);
@@ -161,9 +165,7 @@ impl Tools {
     async fn review(&self, uuid: &str, sql: &str) -> anyhow::Result<Vec<String>> {
         let schema = read_schema(&self.client, uuid).await?;
         let changes = without_rows(sql);
-        // `PRAGMA double_quoted_strings` changes what compiles.
-        let matters = |verb: Verb| verb.changes_schema() || verb == Verb::Pragma;
-        if !statements(sql).any(|it| matters(head(it).action()))
+        if !statements(sql).any(|it| head(it).action().changes_schema())
             || !(mentions_statements(&schema) || mentions_statements(&changes))
         {
             return Ok(Vec::new());

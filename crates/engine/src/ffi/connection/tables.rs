@@ -92,6 +92,17 @@ impl Connection {
         unsafe { c::sqlite3_test_control(c::SQLITE_TESTCTRL_OPTIMIZATIONS, self.raw, disabled) };
     }
 
+    /// Lets the statements in `work` call the SQL functions with which SQLite implements `ALTER TABLE`.
+    pub(crate) fn with_internal_functions<R>(&self, work: impl FnOnce() -> R) -> R {
+        // SAFETY: the connection is open, and the call only flips a flag in it.
+        let flip =
+            || unsafe { c::sqlite3_test_control(c::SQLITE_TESTCTRL_INTERNAL_FUNCTIONS, self.raw) };
+        flip();
+        let result = work();
+        flip();
+        result
+    }
+
     /// Lets `compile` see the schema as if it had no foreign keys.
     pub(crate) fn with_hidden_foreign_keys<R>(&self, compile: impl FnOnce() -> R) -> R {
         // SAFETY: the connection is open.

@@ -37,6 +37,8 @@ pub(crate) enum Pragma {
     Refused(&'static str),
     /// Our own `check_drops`, which works only in scripts (`sql/drop_check.rs`). It returns a row to show that it is supported.
     CheckDrops,
+    /// Our own `check_double_quotes`, with which a script says that it is a migration (`sql/double_quotes.rs`).
+    CheckDoubleQuotes,
     /// Our own `ignore_size_limit`, which marks an administrator's transaction as a migration (`sql/purpose.rs`).
     IgnoreSizeLimit,
     /// Our own `table_rights`, which lists what a token that is limited to tables may do (`sql/table_rights.rs`).
@@ -256,6 +258,7 @@ pub(crate) fn find(name: &str) -> Pragma {
         "application_id" | "user_version" => Pragma::Header,
         "auto_vacuum" | "encoding" | "page_size" => Pragma::Fixed,
         "check_drops" => Pragma::CheckDrops,
+        "check_double_quotes" => Pragma::CheckDoubleQuotes,
         "ignore_size_limit" => Pragma::IgnoreSizeLimit,
         TABLE_RIGHTS => Pragma::TableRights,
         "max_page_count" => Pragma::Guarded(
@@ -316,10 +319,12 @@ pub(super) fn check_action(
             Ok(Verdict::Ignore)
         }
         (Pragma::Guarded(why) | Pragma::Refused(why), _) => refused(why),
-        (Pragma::DoubleQuotes, Some(value)) if !among(&BOOLEANS, value) => refused(
-            "its value is neither ON nor OFF; set it to OFF to refuse double-quoted strings",
-        ),
-        (Pragma::Fixed | Pragma::DoubleQuotes | Pragma::NoOp, _) => Ok(Verdict::Ignore),
+        (Pragma::DoubleQuotes, Some(value)) if !among(&BOOLEANS, value) => {
+            refused("its value is neither ON nor OFF; set it to ON to allow double-quoted strings")
+        }
+        (Pragma::Fixed | Pragma::DoubleQuotes | Pragma::CheckDoubleQuotes | Pragma::NoOp, _) => {
+            Ok(Verdict::Ignore)
+        }
         (Pragma::Setting(_) | Pragma::Constant(_) | Pragma::DataVersion, _) if is_statement => {
             Ok(Verdict::Ignore)
         }

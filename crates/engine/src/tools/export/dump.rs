@@ -14,7 +14,6 @@
 //! INSERT INTO "t" ("a","b") VALUES(1,'x');
 //! INSERT INTO "sqlite_sequence" …               the counters of AUTOINCREMENT, if there are any: none is lowered
 //! CREATE INDEX …; CREATE VIEW …; CREATE TRIGGER …
-//! PRAGMA double_quoted_strings=OFF;             if the database refuses them
 //! PRAGMA user_version=3;                        and `application_id`, each unless it is 0
 //! /* End of the Tidemark export. */ PRAGMA …;
 //! ```

@@ -22,7 +22,7 @@ use crate::error::{EngineError, ExportError, ReadError};
 use crate::ffi::{Code, Connection};
 use crate::options::Limits;
 use crate::sql::run_control::Control;
-use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
+use crate::sql::{Access, DoubleQuotes, RunError, RunOptions, Sql, Texts, engine_error};
 
 /// How long to wait for another program's lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -136,8 +136,10 @@ impl SqliteFile {
         self.sql.skip_foreign_keys()?;
         self.sql.begin_write()?;
         let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
-        ran.and_then(|ran| self.sql.commit(ran.count - 1))
-            .map_err(describe)?;
+        let ran = ran.map_err(describe)?;
+        self.sql.store_double_quotes(DoubleQuotes::Unset)?;
+        self.sql.commit(ran.count - 1).map_err(describe)?;
+        self.sql.forget_last_transaction();
         self.sql.reset_settings()?;
         self.set([
             c"PRAGMA writable_schema=RESET",

@@ -164,9 +164,6 @@ impl Plan {
         if whole && schema.objects.iter().any(analyzed) {
             text.push_str("ANALYZE;\n");
         }
-        if whole && !schema.allows_double_quoted_strings {
-            text.push_str("PRAGMA double_quoted_strings=OFF;\n");
-        }
         for (pragma, value) in schema.numbers {
             if whole && value != 0 {
                 let _ = writeln!(text, "PRAGMA {pragma}={value};");

@@ -28,7 +28,6 @@ const READ_PARENT_KEYS: &str = "SELECT DISTINCT l.name \
     (SELECT 1 FROM pragma_foreign_key_list(s.name) o WHERE o.id = k.id AND o.\"to\" = i.name COLLATE NOCASE))";
 const READ_USER_VERSION: &str = "PRAGMA user_version";
 const READ_APPLICATION_ID: &str = "PRAGMA application_id";
-const READ_DOUBLE_QUOTES: &str = "PRAGMA double_quoted_strings";
 
 /// Names of the rowid, unless a column has them.
 const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -38,7 +37,7 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 pub(super) struct SchemaReader {
     statement: usize,
     row: Vec<Value>,
-    rows: [Vec<Vec<Value>>; 7],
+    rows: [Vec<Vec<Value>>; 6],
 }
 
 /// The rows of `sqlite_schema` that have SQL, in order.
@@ -46,7 +45,6 @@ pub(super) struct Schema {
     pub(super) objects: Vec<Object>,
     /// The PRAGMA name and value of `user_version` and `application_id`.
     pub(super) numbers: [(&'static str, i64); 2],
-    pub(super) allows_double_quoted_strings: bool,
 }
 
 /// A table, an index, a view or a trigger.
@@ -77,7 +75,7 @@ pub(super) enum Storage {
 }
 
 impl SchemaReader {
-    pub(super) fn statements() -> [Statement; 7] {
+    pub(super) fn statements() -> [Statement; 6] {
         let texts = [
             READ_OBJECTS,
             READ_COLUMNS,
@@ -85,7 +83,6 @@ impl SchemaReader {
             READ_PARENT_KEYS,
             READ_USER_VERSION,
             READ_APPLICATION_ID,
-            READ_DOUBLE_QUOTES,
         ];
         texts.map(without_params)
     }
@@ -104,7 +101,6 @@ impl From<SchemaReader> for Schema {
             parent_keys,
             user_version,
             application_id,
-            double_quotes,
         ] = reader.rows;
         let number = |rows: &[Vec<Value>]| match rows.first().map(Vec::as_slice) {
             Some([Value::Integer(number)]) => *number,
@@ -172,7 +168,6 @@ impl From<SchemaReader> for Schema {
                 ("user_version", number(&user_version)),
                 ("application_id", number(&application_id)),
             ],
-            allows_double_quoted_strings: number(&double_quotes) != 0,
         }
     }
 }

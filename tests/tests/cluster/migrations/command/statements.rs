@@ -91,7 +91,7 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
         .await;
     let is_refused = async || {
         let printed = project.fails("migrations apply app").await;
-        let said = r#"the column "text" was dropped or renamed"#;
+        let said = r#"no such column: "text""#;
         assert!(printed.contains(said), "{printed}");
     };
     is_refused().await;
@@ -127,10 +127,7 @@ async fn a_view_may_not_lose_a_column_that_a_guard_names_in_double_quotes() {
         .add("DROP VIEW active; CREATE VIEW active AS SELECT id FROM users")
         .await;
     let printed = project.fails("migrations apply app").await;
-    assert!(
-        printed.contains(r#"the column "ok" was dropped or renamed"#),
-        "{printed}"
-    );
+    assert!(printed.contains(r#"no such column: "ok""#), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
