@@ -174,8 +174,12 @@ pub(super) fn has_words(definition: &str, one: &str, next: &str) -> bool {
         .any(|(first, second)| first.is(one) && second.is(next))
 }
 
-/// Strips the error code and the offset from SQLite's message. The offset is not relative to the file.
+/// Strips the error code, the advice on settings and the offset from SQLite's message. The offset is not relative to the file.
 fn without_codes(message: &str) -> &str {
+    // No setting lets a named statement have a double-quoted string.
+    let message = message
+        .split_once(" Only for old SQL")
+        .map_or(message, |it| it.0);
     let message = message.split_once(": SQLITE_").map_or(message, |it| it.0);
     message
         .rsplit_once(" at offset ")

@@ -196,7 +196,7 @@ impl Sql {
                     });
                 }
                 None => {
-                    let allows = u8::from(self.double_quotes()? != DoubleQuotes::Refused);
+                    let allows = u8::from(self.double_quotes()?.allows());
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
                 }
             },

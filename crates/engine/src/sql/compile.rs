@@ -260,7 +260,7 @@ impl Sql {
             (compiled, facts) = prepare();
         }
         // The double-quoted words may come from a schema that SQLite has just loaded.
-        let may_refuse = matches!(run.double_quotes, None | Some(DoubleQuotes::Refused));
+        let may_refuse = !run.double_quotes.is_some_and(DoubleQuotes::allows);
         let is_in_doubt = !facts.double_quoted.is_empty() && may_refuse;
         if !defines(head) && is_in_doubt {
             (compiled, facts) = prepare();

@@ -7,7 +7,6 @@
 use std::ffi::CString;
 
 use tidemark_protocol::Rules;
-use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
 use super::errors::error_with_code;
@@ -25,6 +24,15 @@ pub(crate) enum DoubleQuotes {
     Unset = 0,
     Refused = 2001,
     Allowed = 2002,
+    /// They are refused, except in views and triggers, because an import has brought some that have them.
+    Imported = 2003,
+}
+
+impl DoubleQuotes {
+    /// Whether an ordinary statement may have them.
+    pub(super) fn allows(self) -> bool {
+        matches!(self, Self::Unset | Self::Allowed)
+    }
 }
 
 /// What a transaction is, as far as that decides about its double-quoted strings.
@@ -43,12 +51,15 @@ impl Sql {
     /// Reads the setting. A database that has never had a schema is new, and stores [`DoubleQuotes::Refused`] with its first.
     pub(super) fn double_quotes(&self) -> Result<DoubleQuotes, EngineError> {
         let stored = self.internal_integer("PRAGMA main.default_cache_size")?;
-        Ok(if stored == DoubleQuotes::Allowed as i64 {
-            DoubleQuotes::Allowed
-        } else if stored == DoubleQuotes::Refused as i64 || self.is_new()? {
-            DoubleQuotes::Refused
-        } else {
-            DoubleQuotes::Unset
+        let all = [
+            DoubleQuotes::Refused,
+            DoubleQuotes::Allowed,
+            DoubleQuotes::Imported,
+        ];
+        Ok(match all.into_iter().find(|it| *it as i64 == stored) {
+            Some(setting) => setting,
+            None if self.is_new()? => DoubleQuotes::Refused,
+            None => DoubleQuotes::Unset,
         })
     }
 
@@ -112,9 +123,9 @@ impl Sql {
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
         let facts = prepared.facts();
-        let Some(first) = facts.double_quoted.first() else {
+        if facts.double_quoted.is_empty() {
             return Ok(());
-        };
+        }
         let head = head(prepared.sql());
         let is_definition = head.verb == Verb::Create && !creates_table_from_select(head);
         if is_definition && (self.work == Work::Revert || self.is_import()) {
@@ -126,25 +137,28 @@ impl Sql {
         };
         let is_migration = self.work == Work::Migration
             || (setting == DoubleQuotes::Unset && (facts.schema || self.work != Work::Ordinary));
+        let mut words = facts.double_quoted.iter();
         let refused = match setting {
-            DoubleQuotes::Refused => Some(first),
-            // The strings in the database's views and triggers are not the migration's.
-            _ if is_migration => {
-                (facts.double_quoted.iter()).find(|it| has_word(prepared.sql(), it))
+            DoubleQuotes::Refused => words.next(),
+            DoubleQuotes::Unset | DoubleQuotes::Allowed if !is_migration => None,
+            // The strings in the database's views and triggers are not the statement's.
+            DoubleQuotes::Unset | DoubleQuotes::Allowed | DoubleQuotes::Imported => {
+                words.find(|it| has_word(prepared.sql(), it))
             }
-            DoubleQuotes::Unset | DoubleQuotes::Allowed => None,
         };
         let Some(word) = refused else {
             return Ok(());
         };
         let remedy = match self.work {
             Work::Migration => "begin the migration with",
+            _ if is_definition => "import the SQL as a file, or run",
             Work::Ordinary | Work::SchemaChange | Work::Revert => "run",
         };
         // The message begins like SQLite's own.
         let message = format!(
-            "no such column: \"{word}\" - should this be a string literal in single-quotes? To allow such strings in this \
-             database, {remedy} PRAGMA double_quoted_strings = ON"
+            "no such column: \"{word}\" - should this be a string literal in single-quotes? If it is meant as a column, correct the \
+             name, or add the column first. If you mean the text '{word}', write that. Only for old SQL whose strings are in \
+             double quotes, {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
     }
@@ -174,38 +188,28 @@ impl Sql {
         self.internal_integer("SELECT max(rowid) FROM main.sqlite_schema")
     }
 
-    /// Puts the strings of the views and triggers that an import has made after `last_object` into single quotes. SQLite compiles
-    /// those anew for each statement that uses them, which would be refused.
-    pub(crate) fn requote_imported(
-        &self,
-        last_object: i64,
-        sink: &mut impl ResultSink,
-    ) -> Result<(), EngineError> {
-        let new =
-            format!("rowid > {last_object} AND type IN ('view', 'trigger') AND instr(sql, '\"')");
+    /// Keeps the views and triggers working that an import has made after `last_object`. SQLite compiles them anew for each statement
+    /// that uses them, and their strings would be refused then.
+    pub(crate) fn admit_imported_strings(&self, last_object: i64) -> Result<(), EngineError> {
+        let quoted = format!(
+            "SELECT count(*) FROM main.sqlite_schema WHERE rowid > {last_object} AND type IN ('view', 'trigger') AND instr(sql, '\"')"
+        );
         if !self.is_import()
-            || self.internal_integer(&format!(
-                "SELECT count(*) FROM main.sqlite_schema WHERE {new}"
-            ))? == 0
+            || self.internal_integer(&quoted)? == 0
             || self.double_quotes()? != DoubleQuotes::Refused
         {
             return Ok(());
         }
-        let update = to_c_string(&format!(
-            "UPDATE main.sqlite_schema SET sql = sqlite_rename_quotefix('main', sql) WHERE {new}"
-        ));
+        // That function puts strings into single quotes. With a writable schema it passes over a definition that does not compile.
+        let with_strings = format!("{quoted} AND sql <> sqlite_rename_quotefix('main', sql)");
         let connection = &self.connection;
         let _account = connection.open_account();
-        let requote = || {
-            take_double_quoted_strings();
-            connection.with_internal_functions(|| connection.run_internal(&update))?;
-            Ok(take_double_quoted_strings())
-        };
-        let words = with_writable_schema(connection, requote).flatten();
-        for word in words.map_err(|code| engine_error(connection, code, "import a view into"))? {
-            sink.double_quoted_string(&word);
+        let count = || connection.with_internal_functions(|| self.internal_integer(&with_strings));
+        let counted = with_writable_schema(connection, count);
+        match counted.map_err(|code| engine_error(connection, code, "import a view into"))?? {
+            0 => Ok(()),
+            _ => self.store_double_quotes(DoubleQuotes::Imported),
         }
-        Ok(())
     }
 }
 

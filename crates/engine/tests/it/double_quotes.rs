@@ -79,6 +79,7 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         CREATE INDEX open ON p("id") WHERE state = "open";
         CREATE VIEW early AS SELECT "id" FROM late WHERE state = "open";
         CREATE VIEW late AS SELECT * FROM "p";
+        CREATE VIEW named AS SELECT k FROM (SELECT "k" FROM p);
         CREATE VIEW broken AS SELECT "a" FROM missing;
         CREATE TRIGGER opens AFTER INSERT ON p BEGIN UPDATE p SET state = "open" WHERE "id" = new.id; END;"#;
     let counters = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);";
@@ -91,12 +92,24 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         );
         node.commit("INSERT INTO p (id) VALUES (7)");
         assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
+        assert_eq!(node.read("SELECT k FROM named").1.text(), "k");
         check_read_is_refused(&node);
         for sql in [DELETE, r#"CREATE TABLE q AS SELECT "deletedAt" FROM p"#] {
             let error = try_import(&mut node, sql).unwrap_err().to_string();
             assert!(error.contains(REFUSAL), "{error}");
         }
     }
+}
+
+#[test]
+fn an_import_without_them_leaves_views_checked() {
+    let mut node = Node::new();
+    import(
+        &mut node,
+        r#"CREATE TABLE p(id); CREATE VIEW v AS SELECT "id" FROM "p""#,
+    );
+    let message = node.refused(r#"CREATE VIEW w AS SELECT "deletedAt" FROM p; SELECT * FROM w"#);
+    assert!(message.starts_with(REFUSAL), "{message}");
 }
 
 #[test]
