@@ -100,7 +100,7 @@ impl Leader<'_> {
             .context
             .on_sql_thread(move || source.snapshot())
             .await?;
-        let snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
+        let mut snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
         let state = (snapshot.position(), snapshot.page_count());
         self.advance_log(&named, &mut log, state).await?;
         let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
@@ -114,10 +114,12 @@ impl Leader<'_> {
         let write = move || {
             // This keeps the files open.
             let _source = Arc::clone(handle.database());
-            let unreadable = snapshot.unreadable_in_clients();
+            let corrected = snapshot.corrected_groups();
+            let corrected = corrected.map_err(|error| storage_failure(&error, uuid))?;
+            let unreadable = snapshot.unreadable_in_clients(corrected);
             if let Some(cause) = unreadable.map_err(|error| Failure::internal(error.to_string()))? {
                 return Err(Failure::bad_request(format!(
-                    "the embedded replica was not synced, because {cause}, and libSQL's clients could then read no table: \
+                    "the embedded replica was not synced, because {cause}, and libSQL's clients would then fail or miss rows: \
                      drop or change that definition. If this sync followed a write, that write has taken effect"
                 )));
             }

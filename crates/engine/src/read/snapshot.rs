@@ -60,6 +60,13 @@ impl Snapshot {
         self.read(page, into)
     }
 
+    /// Returns a bit for each group of SQL functions whose corrected results the database's expressions store.
+    pub fn corrected_groups(&mut self) -> Result<u16, EngineError> {
+        let mut first = [0; PAGE_SIZE];
+        self.page(PageNo(1), &mut first)?;
+        Ok(first[ONCE_CORRECTED_BYTE + 1].into())
+    }
+
     /// Whether the database stores corrected results of SQL functions, or did so in a state that a restore may bring back. A release
     /// before 0.4.0 could damage such a database by writing to it.
     pub fn stores_corrected_results(&mut self) -> Result<bool, EngineError> {

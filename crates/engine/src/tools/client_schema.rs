@@ -1,10 +1,11 @@
 //! Finds definitions that libSQL's clients cannot load. A single one makes every table of an embedded
-//! replica unreadable.
+//! replica unreadable. It also finds indexes in which they would miss rows.
 //!
 //! Those clients have SQLite 3.45 with other functions than ours, so our own SQLite cannot be asked.
 
 use tidemark_protocol::sql::{Token, TokenKind, tokens, unquoted};
 
+use crate::ffi::Connection;
 use crate::read::snapshot::Snapshot;
 
 /// The functions that npm's and PyPI's `libsql` replace with ones that are not marked deterministic.
@@ -14,26 +15,37 @@ const NOT_DETERMINISTIC: [&str; 27] = [
     "sin", "sinh", "sqrt", "tan", "tanh",
 ];
 
+/// The groups of corrected functions that those clients compute otherwise for ordinary values: dates and `concat_ws`.
+const COMPUTED_OTHERWISE: u16 = 1 | 64;
+
 impl Snapshot {
-    /// Says which definition libSQL's clients cannot load, if there is one, and why.
-    pub fn unreadable_in_clients(&self) -> Result<Option<String>, tidemark_rows::Error> {
+    /// Says which definition libSQL's clients cannot load, if there is one, and why. `corrected` are its
+    /// [`Self::corrected_groups`].
+    pub fn unreadable_in_clients(
+        &self,
+        corrected: u16,
+    ) -> Result<Option<String>, tidemark_rows::Error> {
         let mut found = None;
         self.read_schema(usize::MAX, &mut |row| {
             if found.is_none() && !row.is_virtual_table {
                 let [kind, name, sql] = [row.kind, row.name, row.sql].map(String::from_utf8_lossy);
-                found = obstacle(&kind, &sql).map(|it| format!("the {kind} {name} {it}"));
+                found =
+                    obstacle(&kind, &sql, corrected).map(|it| format!("the {kind} {name} {it}"));
             }
         })?;
         Ok(found)
     }
 }
 
-/// Whether libSQL's clients can load an index or a generated column that calls this function.
-pub(super) fn clients_can_index(function: &str) -> bool {
-    !NOT_DETERMINISTIC.contains(&unquoted(function).to_ascii_lowercase().as_str())
+/// Whether libSQL's clients can use an index or a generated column that calls this function, if the groups `corrected` have
+/// corrected results.
+pub(super) fn clients_can_index(function: &str, corrected: u16) -> bool {
+    let name = unquoted(function).to_ascii_lowercase();
+    !NOT_DETERMINISTIC.contains(&name.as_str())
+        && Connection::function_group(&name) & corrected & COMPUTED_OTHERWISE == 0
 }
 
-fn obstacle(kind: &str, sql: &str) -> Option<String> {
+fn obstacle(kind: &str, sql: &str, corrected: u16) -> Option<String> {
     let words = Vec::from_iter(tokens(sql));
     // The present column of a table, and the word before the parenthesis that is open in it.
     let (mut column, mut clause) = ("", "");
@@ -56,9 +68,9 @@ fn obstacle(kind: &str, sql: &str) -> Option<String> {
         }
         let is_in =
             |keyword| kind == "table" && word.depth > 1 && clause.eq_ignore_ascii_case(keyword);
-        if kind == "index" && has_begun && !clients_can_index(text) {
+        if kind == "index" && has_begun && !clients_can_index(text, corrected) {
             return Some(format!("calls {text}()"));
-        } else if is_in("AS") && !clients_can_index(text) {
+        } else if is_in("AS") && !clients_can_index(text, corrected) {
             return Some(format!("calls {text}() in its generated column {column}"));
         } else if is_in("CHECK") && word.is("log") && second_argument(rest).is_some() {
             return Some("calls log() with two arguments in a CHECK".to_owned());

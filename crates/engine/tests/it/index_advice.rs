@@ -249,6 +249,9 @@ fn a_definition_that_an_embedded_replica_cannot_load_is_named() {
     #[rustfmt::skip]
     let cases = [
         ("CREATE INDEX i ON log(a, 1 + \"sqrt\"(b))", Some("the index i calls \"sqrt\"()")),
+        ("CREATE INDEX i ON log(date(a))", Some("the index i calls date()")),
+        ("CREATE INDEX i ON log(concat_ws(' ', a, b))", Some("the index i calls concat_ws()")),
+        ("CREATE INDEX i ON log(json_extract(a, '$.b'), substr(b, 1, 10))", None),
         ("CREATE INDEX i ON log(a) WHERE sign(b)", Some("the index i calls sign()")),
         ("CREATE TABLE t(a DECIMAL(5, 2), b AS (max(a, floor(a))))", Some("the table t calls floor() in its generated column b")),
         ("CREATE TABLE t(a CHECK (log(2, a)))", Some("the table t calls log() with two arguments in a CHECK")),
@@ -262,7 +265,9 @@ fn a_definition_that_an_embedded_replica_cannot_load_is_named() {
     for (sql, expected) in cases {
         let mut node = Node::new();
         node.commit(&format!("CREATE TABLE log(a, b, UNIQUE (a, b)); {sql}"));
-        let found = node.database.snapshot().unwrap().unreadable_in_clients();
+        let mut snapshot = node.database.snapshot().unwrap();
+        let corrected = snapshot.corrected_groups().unwrap();
+        let found = snapshot.unreadable_in_clients(corrected);
         assert_eq!(found.unwrap().as_deref(), expected, "{sql}");
     }
 }

@@ -182,7 +182,7 @@ fn keys_at(words: &[Token<'_>], columns: &[String]) -> Vec<String> {
     if let [function, open, argument, close, ..] = words
         && function.kind == TokenKind::Word
         && open.is("(")
-        && clients_can_index(function.text)
+        && clients_can_index(function.text, u16::MAX)
         && close.is(")")
         && let Some(column) = column(argument, columns)
     {
