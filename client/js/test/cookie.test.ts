@@ -23,7 +23,7 @@ const READS: ((db: Client) => Promise<unknown>)[] = [
 const realFetch = fetch;
 const fetches = mock.method(globalThis, "fetch").mock;
 
-async function open(purpose: string, reads?: string) {
+async function open(purpose: string, reads = "session") {
   const name = await newDatabase(`cookie-${purpose}`, reads);
   const at = (node: string) => createClient({ url: `${node}/db/${name}/`, ...bookmarks });
   await at(PRIMARY).execute("CREATE TABLE t (a)");

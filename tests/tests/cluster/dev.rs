@@ -162,7 +162,7 @@ async fn demonstration_of_the_readme_runs_as_printed() {
     let shown = run(blocks[1]);
     assert!(shown.contains(answer), "{shown}");
 
-    // Asia is cut off during the write. So it still gives the old answer, and only the bookmark makes it wait for the new one.
+    // Asia is cut off during the write. It then refuses to answer, since it would give the old count.
     let (write, read) = blocks[2]
         .trim_end()
         .rsplit_once('\n')
@@ -176,7 +176,10 @@ async fn demonstration_of_the_readme_runs_as_printed() {
     };
     let (cut, heal) = (link("cut"), link("heal"));
     let shown = run(&[&cut, write, blocks[1], &heal, read].join("\n"));
-    assert!(shown.contains(answer), "{shown}");
+    assert!(
+        shown.contains(r#""success":false"#) && !shown.contains(answer),
+        "{shown}"
+    );
     assert!(shown.contains("[[1001]]"), "{shown}");
     dev.stop().await;
 }

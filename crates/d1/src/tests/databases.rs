@@ -166,7 +166,14 @@ async fn page(server: &Server, query: &str) -> (Vec<String>, serde_json::Value) 
         let keys: Vec<_> = database.as_object().unwrap().keys().cloned().collect();
         assert_eq!(
             keys,
-            ["created_at", "jurisdiction", "name", "uuid", "version"]
+            [
+                "created_at",
+                "drop_protection",
+                "jurisdiction",
+                "name",
+                "uuid",
+                "version"
+            ]
         );
         database["name"].as_str().unwrap().to_owned()
     });

@@ -431,7 +431,7 @@ fn the_check_finds_no_damage_in_a_search_index_that_has_changed() {
 #[test]
 fn an_added_column_damages_nothing() {
     let mut node = with(
-        "CREATE TABLE t(n); INSERT INTO t VALUES (1); CREATE INDEX i ON t(\"a\" || n) WHERE \"a\" IS NOT NULL",
+        "PRAGMA double_quoted_strings = ON; CREATE TABLE t(n); INSERT INTO t VALUES (1); CREATE INDEX i ON t(\"a\" || n) WHERE \"a\" IS NOT NULL",
     );
     node.commit("ALTER TABLE t ADD a");
     check_sound(&node, "the string has become a column");
@@ -526,6 +526,7 @@ fn random_statement(random: &mut Random, number: usize) -> String {
 #[test]
 fn no_random_change_of_a_table_fails_the_integrity_check() {
     let (mut node, mut random, mut altered) = (Node::new(), Random(1), 0);
+    node.commit("PRAGMA double_quoted_strings = ON");
     for _ in 0..300 {
         let (a, b) = (definition(&mut random), definition(&mut random));
         let end = one(

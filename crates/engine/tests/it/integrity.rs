@@ -156,6 +156,7 @@ async fn sound_databases_of_every_kind_pass() {
             .store(has_older_writers, Ordering::Relaxed);
         let mut node = Node::with(&options);
         for sql in [
+            "PRAGMA double_quoted_strings = ON",
             "CREATE TABLE t(id INTEGER PRIMARY KEY, x TEXT, v F32_BLOB(2), day TEXT AS (date(x)), root REAL AS (sqrt(id)) STORED)",
             "CREATE INDEX days ON t(day, concat_ws('-', '', x), log(0.5, id))",
             "CREATE INDEX patterns ON t(regexp_replace(x, '9+', '')) WHERE x REGEXP '^2' AND x LIKE '2%'",

@@ -231,8 +231,9 @@ async fn order_that_is_sent_again_counts_once() {
     // Reusing another customer's order id does not reveal that order.
     let mut thief = Customer::new();
     thief.put_in_cart(&shops[0], TIDE_TABLE).await;
-    let (_, place) = thief.order(&shops[0], order).await;
-    let (status, _) = thief.get(&shops[0], &place).await;
+    let (status, page) = thief.order(&shops[0], order).await;
+    assert!(status >= 400, "{status}: {page}");
+    let (status, _) = thief.get(&shops[0], &format!("/orders/{order}")).await;
     assert_eq!(status, 404);
     assert_eq!(thief.orders(&shops[0]).await, 0);
 }

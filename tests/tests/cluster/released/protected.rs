@@ -74,7 +74,13 @@ async fn settings_are_kept(voter: &Examiner, answers: &Value) {
         let now = voter.get(&Api::path(name)).await;
         let settings = answers[format!("{name}: settings")].as_object();
         for (setting, was) in settings.expect("an object") {
-            assert_eq!(&now[setting], was, "{setting} of {name}");
+            // Drop protection is on wherever its owner has not turned it off.
+            let expected = if setting == "drop_protection" {
+                &Value::Bool(true)
+            } else {
+                was
+            };
+            assert_eq!(&now[setting], expected, "{setting} of {name}");
         }
     }
 }

@@ -41,9 +41,9 @@ async fn statement_that_cannot_run_is_neither_passed_nor_released() {
     }
 
     write(&MINE.replace("author = $sub", r#""author" = $sub AND "bdy" <> ''"#));
-    let printed = project.ok("statements check").await;
+    let printed = project.fails("statements check").await;
     assert!(
-        printed.contains(r#"line 2: mine takes "bdy" for a string"#) && !printed.contains("author"),
+        printed.contains(r#"line 2: mine: no such column: "bdy""#) && !printed.contains("author"),
         "{printed}"
     );
 
@@ -185,7 +185,7 @@ async fn require_that_cannot_fail_is_refused_unless_it_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn require_with_a_misspelt_column_is_refused_unless_it_is_released() {
+async fn require_with_a_misspelt_column_is_refused_even_where_strings_are_allowed() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(node_program(), &[]).await;
     let project = Project {
@@ -194,7 +194,7 @@ async fn require_with_a_misspelt_column_is_refused_unless_it_is_released() {
     };
     project.ok("db create shop").await;
     project
-        .add("CREATE TABLE members (user, role, owner)")
+        .add("PRAGMA double_quoted_strings = ON; CREATE TABLE members (user, role, owner)")
         .await;
     let release = async |condition: &str| {
         let guard = format!("SELECT 1 FROM members WHERE user = $sub AND {condition}");
@@ -206,20 +206,17 @@ async fn require_with_a_misspelt_column_is_refused_unless_it_is_released() {
             .ok("migrations new guard --statements statements.sql")
             .await;
     };
-    release(r#""owner" IS NOT NULL AND role = "admin""#).await;
+    release(r#""owner" IS NOT NULL AND role = 'admin'"#).await;
     project.ok("migrations apply").await;
 
     release(r#""ownr" IS NOT NULL"#).await;
-    let said = r#"may never fail, because "ownr" names no column"#;
+    let said = r#"no such column: "ownr""#;
     for line in ["statements check", "migrations apply"] {
         let printed = project.fails(line).await;
         assert!(printed.contains(said), "{printed}");
     }
 
     project.ok("migrations apply --skip-statements-check").await;
-    project.add("CREATE TABLE later (a)").await;
-    let printed = project.ok("migrations apply").await;
-    assert!(printed.contains(said), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -518,10 +515,10 @@ async fn live_statement_is_neither_broken_by_a_foreign_key_nor_opened_by_a_view(
         ),
         (
             r#"CREATE VIEW inner_gate AS SELECT 1 FROM hours WHERE "opn" NOTNULL; DROP VIEW gate; CREATE VIEW gate AS SELECT * FROM inner_gate"#,
-            r#"may never fail, because "opn" names no column"#,
+            r#"no such column: "opn""#,
         ),
         (
-            "CREATE TABLE first (a NOT NULL); INSERT INTO first SELECT min(open) FROM hours; ALTER TABLE notes RENAME author TO owner",
+            "DROP VIEW inner_gate; CREATE VIEW inner_gate AS SELECT 1 FROM hours; CREATE TABLE first (a NOT NULL); INSERT INTO first SELECT min(open) FROM hours; ALTER TABLE notes RENAME author TO owner",
             "no column named author",
         ),
         (
@@ -559,7 +556,7 @@ async fn checks_accept_migrations_that_leave_the_statements_sound() {
         "PRAGMA legacy_alter_table = ON; ALTER TABLE lists RENAME TO folders",
         "PRAGMA foreign_keys = OFF; PRAGMA legacy_alter_table = ON; ALTER TABLE folders RENAME TO old;
          CREATE TABLE folders (id INTEGER PRIMARY KEY); INSERT INTO folders SELECT * FROM old; DROP TABLE old",
-        r#"CREATE VIEW roles AS SELECT author = "admin" AS admin FROM notes;
+        r#"CREATE VIEW roles AS SELECT author = 'admin' AS admin FROM notes;
            DROP VIEW gate; CREATE VIEW gate AS SELECT 1 FROM roles WHERE "admin" = 1"#,
     ] {
         project.add(sql).await;
