@@ -6,6 +6,7 @@ use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+use tidemark_protocol::Reads;
 use tidemark_protocol::attributes::DatabaseAccess;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::d1::{BranchBody, CreateBody, Envelope, NO_ROUTE, ReadReplication};
@@ -13,7 +14,6 @@ use tidemark_protocol::index_advice::IndexAdvice;
 use tidemark_protocol::node::{Integrity, NodeStatus, Verification};
 use tidemark_protocol::pattern::{MatchedDatabase, NamePattern};
 use tidemark_protocol::placement::CellId;
-use tidemark_protocol::{FailureKind, Reads};
 
 use crate::answer::{Meta, Outcome};
 use crate::client::{Client, path_segment};
@@ -174,44 +174,17 @@ impl Client {
         database: impl Into<NewDatabase>,
     ) -> Result<DatabaseInfo, Error> {
         let NewDatabase(database) = database.into();
-        if database.template.is_some() {
-            let made = self.post_for_result(
-                "/tidemark/v1/databases".to_owned(),
-                &database,
-                LONG_WORK_MAX,
-            );
-            let made = made
-                .await
-                .map_err(|it| explain_missing_route(it, "0.3.0", "copy a template"))?;
-            return self.ensure_reads(made, database.reads).await;
-        }
-        let made = self.post_for_result(self.databases_path(), &database, self.deadline());
-        let mut made: DatabaseInfo = made.await?;
-        if database.size_limit.is_some() && made.size_limit.is_none() {
-            // The node runs an earlier version, which ignored the size limit in the request.
-            made = self.set_size_limit(&made.uuid, database.size_limit).await?;
-        }
-        self.ensure_reads(made, database.reads).await
-    }
-
-    /// Sets `reads` of a new database, if an earlier version has ignored it in the request.
-    async fn ensure_reads(
-        &self,
-        made: DatabaseInfo,
-        wanted: Option<Reads>,
-    ) -> Result<DatabaseInfo, Error> {
-        match wanted.filter(|it| *it != made.reads.unwrap_or_default()) {
-            Some(reads) => self.set_reads(&made.uuid, reads).await,
-            None => Ok(made),
-        }
+        let (path, deadline) = match database.template {
+            Some(_) => ("/tidemark/v1/databases".to_owned(), LONG_WORK_MAX),
+            None => (self.databases_path(), self.deadline()),
+        };
+        self.post_for_result(path, &database, deadline).await
     }
 
     /// Sets what a read without a bookmark sees. Other nodes than the leader may learn of the change after this returns.
     pub async fn set_reads(&self, name_or_uuid: &str, reads: Reads) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "reads": reads });
-        let is_set = |it: &DatabaseInfo| it.reads.unwrap_or_default() == reads;
-        let if_ignored = "exists, but 'reads' was not set, because its leader runs a version before 0.4.0: upgrade the nodes, and then set it";
-        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+        self.edit(name_or_uuid, &change).await
     }
 
     /// Sets a database's size limit in bytes. `None` restores the default of its cell.
@@ -221,9 +194,7 @@ impl Client {
         bytes: Option<u64>,
     ) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "size_limit": bytes });
-        let is_set = |it: &DatabaseInfo| it.size_limit == bytes;
-        let if_ignored = "exists, but its size limit was not set, because its leader runs a version before 0.3.0: upgrade the nodes, and then set it";
-        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+        self.edit(name_or_uuid, &change).await
     }
 
     /// Suspends or resumes a database. Suspension limits all tokens except those that may administer the database.
@@ -233,10 +204,7 @@ impl Client {
         access: DatabaseAccess,
     ) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "access": access });
-        let is_set = |it: &DatabaseInfo| it.access.unwrap_or_default() == access;
-        let if_ignored =
-            "was not suspended, because its leader runs a version before 0.3.0: upgrade the nodes";
-        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+        self.edit(name_or_uuid, &change).await
     }
 
     /// Sets whether deleting and erasing a database are refused.
@@ -246,10 +214,7 @@ impl Client {
         is_protected: bool,
     ) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "delete_protection": is_protected });
-        let is_set = |it: &DatabaseInfo| it.delete_protection == is_protected;
-        let if_ignored =
-            "was not protected, because its leader runs a version before 0.4.0: upgrade the nodes";
-        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+        self.edit(name_or_uuid, &change).await
     }
 
     /// Sets whether a database refuses a transaction in which dropping a table costs rows of another.
@@ -259,30 +224,18 @@ impl Client {
         is_protected: bool,
     ) -> Result<DatabaseInfo, Error> {
         let change = serde_json::json!({ "drop_protection": is_protected });
-        let is_set = |it: &DatabaseInfo| it.drop_protection == is_protected;
-        let if_ignored =
-            "was not protected, because its leader runs a version before 0.4.0: upgrade the nodes";
-        self.edit(name_or_uuid, &change, is_set, if_ignored).await
+        self.edit(name_or_uuid, &change).await
     }
 
-    /// Changes a setting, and checks the answer with `is_set`, because an older leader ignores settings that it does not know.
-    /// `if_ignored` is the error text after the database's name.
     async fn edit(
         &self,
         name_or_uuid: &str,
         change: &serde_json::Value,
-        is_set: impl FnOnce(&DatabaseInfo) -> bool + Send,
-        if_ignored: &str,
     ) -> Result<DatabaseInfo, Error> {
         let path = self.database_path(name_or_uuid, None)?;
         let mut call = self.new_call(Method::PATCH, path, Effect::Possible);
         call.body = Some(change.to_string().into());
-        let edited: DatabaseInfo = self.call(&call).await?.result()?;
-        if !is_set(&edited) {
-            let text = format!("database '{}' {if_ignored}", edited.name);
-            return Err(Error::failed(FailureKind::BadRequest, text));
-        }
-        Ok(edited)
+        self.call(&call).await?.result()
     }
 
     /// Creates a database from the current or a past state of `source`, a name or UUID. From then on the two are independent. The
@@ -392,10 +345,8 @@ impl Client {
             let path = format!("/tidemark/v1/databases?pattern={pattern}&after={after}");
             let reply = self
                 .call(&self.new_call(Method::GET, path, Effect::None))
-                .await;
-            let page: Vec<MatchedDatabase> = reply
-                .map_err(|it| explain_missing_route(it, "0.3.0", "list by a pattern"))?
-                .result()?;
+                .await?;
+            let page: Vec<MatchedDatabase> = reply.result()?;
             match page.last() {
                 None => return Ok(databases),
                 Some(last) if *last.name <= *after => {
@@ -416,9 +367,7 @@ impl Client {
 
         let path = self.database_path(name_or_uuid, Some("script"))?;
         let body = serde_json::json!({ "sql": sql });
-        let reply = self.post(path, &body, self.deadline()).await;
-        let reply = reply
-            .map_err(|it| explain_missing_route(it, "0.3.0", "run a script in one request"))?;
+        let reply = self.post(path, &body, self.deadline()).await?;
         let element = reply.result::<Vec<Element>>()?.pop();
         Ok(Outcome {
             meta: element.map(|it| it.meta).unwrap_or_default(),
@@ -444,13 +393,7 @@ impl Client {
 
     async fn list_deleted(&self, filter: &str) -> Result<Vec<DatabaseInfo>, Error> {
         let filter = format!("&deleted=true{filter}");
-        let databases = self.list(&filter, DEADLINE_MAX).await?;
-        // An earlier version ignores the parameter, and lists the databases that exist.
-        if databases.iter().any(|it| it.deleted_at.is_none()) {
-            let text = "the leader runs an earlier version, which cannot list deleted databases: upgrade it";
-            return Err(Error::failed(FailureKind::BadRequest, text));
-        }
-        Ok(databases)
+        self.list(&filter, DEADLINE_MAX).await
     }
 
     async fn list(&self, filter: &str, deadline: Duration) -> Result<Vec<DatabaseInfo>, Error> {
@@ -580,16 +523,7 @@ impl Client {
     }
 }
 
-/// Rewords the error from a node before `version`, which lacks the route. The HTTP status alone would suggest a missing database.
-pub(crate) fn explain_missing_route(error: Error, version: &str, doing: &str) -> Error {
-    if !is_missing_route(&error) {
-        return error;
-    }
-    let text = format!("a node runs a version before {version}, which cannot {doing}: upgrade it");
-    Error::failed(FailureKind::BadRequest, text)
-}
-
-pub(crate) fn is_missing_route(error: &Error) -> bool {
+fn is_missing_route(error: &Error) -> bool {
     matches!(error, Error::Failed { code: NO_ROUTE, .. })
 }
 

@@ -4,7 +4,6 @@ use reqwest::Method;
 use tidemark_protocol::contract::DEADLINE_MAX;
 use tidemark_protocol::erasure::{Branches, ERASURES_PATH, EraseBody, Erasure};
 
-use crate::admin::explain_missing_route;
 use crate::client::{Client, path_segment};
 use crate::error::Error;
 use crate::transport::Effect;
@@ -16,10 +15,8 @@ impl Client {
         let path = format!("{ERASURES_PATH}/{}", path_segment(name_or_uuid)?);
         let reply = self
             .call(&self.new_call(Method::GET, path, Effect::None))
-            .await;
-        reply
-            .map_err(|it| explain_missing_route(it, "0.3.0", "erase a database"))?
-            .result()
+            .await?;
+        reply.result()
     }
 
     /// Deletes a database for good: nothing can undelete it afterwards. It fails if the database has branches and `branches` does not

@@ -4,14 +4,11 @@ use reqwest::Method;
 use serde::Deserialize;
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX, Past};
 use tidemark_protocol::difference::{CompareQuery, Comparison, RestoreChanges};
-use tidemark_protocol::history_search::{
-    ChangeKind, HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult,
-};
+use tidemark_protocol::history_search::{HistorySearch, SEARCHED_PER_REQUEST_MAX, SearchResult};
 use tidemark_protocol::node::{Difference, HistoryEntry, HistoryQuery};
 use tidemark_protocol::revert::{RevertPreview, RevertRequest, Reverted};
 use tidemark_protocol::{Bookmark, Moment};
 
-use crate::admin::{explain_missing_route, is_missing_route};
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::{Call, Effect};
@@ -120,18 +117,7 @@ impl Client {
             ]);
             let mut call = self.history_call(name_or_uuid, &format!("search?{parameters}"))?;
             call.deadline = DEADLINE_MAX;
-            let mut part: SearchResult = match self.call(&call).await {
-                Err(error)
-                    if is_missing_route(&error)
-                        && !search.filters_rows()
-                        && search.table.is_none() =>
-                {
-                    return self.list_without_rows(name_or_uuid, search).await;
-                }
-                reply => reply
-                    .map_err(|it| explain_missing_route(it, "0.4.0", "search the history"))?
-                    .result()?,
-            };
+            let mut part: SearchResult = self.call(&call).await?.result()?;
             all.gaps.append(&mut part.gaps);
             all.transactions.append(&mut part.transactions);
             all.searched += part.searched;
@@ -144,27 +130,6 @@ impl Client {
             }
             size = (4 * size).min(SEARCHED_PER_REQUEST_MAX);
         }
-    }
-
-    /// Answers a search from a node that cannot count rows.
-    async fn list_without_rows(
-        &self,
-        database: &str,
-        search: &HistorySearch,
-    ) -> Result<SearchResult, Error> {
-        let query = HistoryQuery {
-            until: search.until,
-            schema_only: search.kind == Some(ChangeKind::Schema),
-            limit: search.limit,
-        };
-        let entries = self.database_history(database, query).await?;
-        Ok(SearchResult {
-            searched: entries.len(),
-            searched_back_to: entries.last().map(|it| it.time.clone()),
-            next: entries.get(query.limit - 1).map(|it| it.previous_bookmark),
-            transactions: entries.into_iter().map(Into::into).collect(),
-            ..SearchResult::default()
-        })
     }
 
     /// Compares two states of a database, or a database with another one in the same cell, and changes nothing. The client's
@@ -183,10 +148,8 @@ impl Client {
         ]);
         let mut call = self.history_call(name_or_uuid, &format!("compare?{parameters}"))?;
         call.deadline = LONG_WORK_MAX;
-        let reply = self.call(&call).await;
-        reply
-            .map_err(|it| explain_missing_route(it, "0.4.0", "compare two states"))?
-            .result()
+        let reply = self.call(&call).await?;
+        reply.result()
     }
 
     /// Reports what a restore of a past state would change in a database, by table, and changes nothing. The client's deadline does
@@ -227,8 +190,7 @@ impl Client {
         newest: Bookmark,
     ) -> Result<Restored, Error> {
         let route = format!("restore_if?{}&if_bookmark={newest}", parameter(to.into()));
-        let restored = self.restore(name_or_uuid, &route).await;
-        restored.map_err(|it| explain_missing_route(it, "0.3.0", "restore under a condition"))
+        self.restore(name_or_uuid, &route).await
     }
 
     /// Reports what a revert would do, and its conflicts. It changes nothing, but other writes wait while the revert is tried.
@@ -266,10 +228,8 @@ impl Client {
             body: Some(serde_json::to_vec(request).expect("plain data").into()),
             ..self.history_call(database, route)?
         };
-        let reply = self.call(&call).await;
-        reply
-            .map_err(|it| explain_missing_route(it, "0.5.0", "revert a transaction"))?
-            .result()
+        let reply = self.call(&call).await?;
+        reply.result()
     }
 
     async fn restore(&self, database: &str, route: &str) -> Result<Restored, Error> {

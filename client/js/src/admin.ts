@@ -113,7 +113,7 @@ interface Envelope<T> {
 }
 
 /** One request to the REST API. */
-interface Operation extends Pick<Call, "method" | "path">, Partial<Pick<Call, "deadline" | "isOpenEnded" | "prefix">> {
+interface Operation extends Pick<Call, "method" | "path">, Partial<Pick<Call, "deadline" | "isOpenEnded">> {
   body?: object;
   /** What the request does, if earlier nodes lack its path. */
   newFeature?: string;
@@ -137,7 +137,7 @@ export class Admin {
     this.#connection = connection;
   }
 
-  /** Creates a database. If only its size limit or `reads` cannot be set, the error says that the database exists. */
+  /** Creates a database. */
   async createDatabase(name: string, options: CreateOptions = {}): Promise<DatabaseInfo> {
     const { template, location, jurisdiction, sizeLimit, reads } = options;
     if (sizeLimit !== undefined) checkSize(sizeLimit);
@@ -146,15 +146,7 @@ export class Admin {
       template === undefined
         ? { path: D1_DATABASES }
         : { path: DATABASES, deadline: DEADLINE_MAX_MS, isOpenEnded: true, newFeature: "copy a template" };
-    return this.#send({ method: "POST", body, ...route }, ({ result }: Envelope<DatabaseInfo>) => {
-      // An earlier version ignores these settings. The leader may be another by now.
-      const ignored: Settings = {};
-      if (sizeLimit !== undefined && result.size_limit === undefined) ignored.size_limit = sizeLimit;
-      if (reads !== undefined && (result.reads ?? "session") !== reads) ignored.reads = reads;
-      if (Object.keys(ignored).length === 0) return result;
-      const lacking = "size_limit" in ignored ? "its size limit" : `${reads} reads`;
-      return this.#edit(result.uuid, ignored, `${PREFIX}: '${name}' exists, but without ${lacking}`);
-    });
+    return this.#send({ method: "POST", body, ...route }, ({ result }: Envelope<DatabaseInfo>) => result);
   }
 
   async describeDatabase(database: string): Promise<DatabaseInfo> {
@@ -241,19 +233,9 @@ export class Admin {
     return this.#send(operation, ({ result }: Envelope<Reverted>) => result);
   }
 
-  /** Changes settings. An earlier version answers with success although it ignores them. */
-  #edit(database: string, wanted: Settings, prefix = PREFIX): Promise<DatabaseInfo> {
+  #edit(database: string, body: Settings): Promise<DatabaseInfo> {
     const path = pathOf(D1_DATABASES, database);
-    const operation: Operation = { method: "PATCH", path, body: wanted, prefix: () => prefix };
-    return this.#send(operation, ({ result }: Envelope<DatabaseInfo>) => {
-      const settings = { size_limit: null, access: "full", reads: "session", ...result };
-      const setting = (Object.keys(wanted) as (keyof Settings)[]).find((key) => settings[key] !== wanted[key]);
-      if (setting === undefined) return result;
-      const version = setting === "reads" ? "0.4.0" : "0.3.0";
-      const reason = `the leader of '${result.name}' runs a version before ${version}, which ignores ${setting}: upgrade the nodes, and then set it`;
-      const retry = () => this.#edit(database, wanted, prefix);
-      throw new TidemarkError(prefix, reason, { outcome: "failed", kind: "bad_request", retry });
-    });
+    return this.#send({ method: "PATCH", path, body }, ({ result }: Envelope<DatabaseInfo>) => result);
   }
 
   /** Sends a request. Whatever follows its answer belongs into `next`, so that an error's `retry` does that too. */

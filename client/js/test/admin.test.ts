@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, TidemarkError } from "tidemark-client";
-import { connectAdmin, type DatabaseInfo, type Erasure } from "tidemark-client/admin";
+import { connectAdmin, type Erasure } from "tidemark-client/admin";
 import { newDatabase, PRIMARY, REPLICA } from "./cluster.js";
 
 const MEGABYTE = 1 << 20;
@@ -21,12 +21,6 @@ async function failure(promise: Promise<unknown>): Promise<TidemarkError> {
   );
   assert.ok(error instanceof TidemarkError, String(error));
   return error;
-}
-
-/** Sends a request without the settings that a leader before 0.3.0 ignores. */
-function withoutNewSettings(url: string, init: RequestInit): Promise<Response> {
-  const { size_limit: _limit, access: _access, reads: _reads, ...known } = JSON.parse(String(init.body));
-  return fetch(url, { ...init, body: JSON.stringify(known) });
 }
 
 test("a database is created, described, limited, suspended and deleted", async () => {
@@ -149,19 +143,6 @@ test("a database with branches is erased only if the call says what becomes of t
   }
 });
 
-test("a setting that an earlier leader ignores is no success", async () => {
-  const name = named("earlier");
-  const earlier = through(withoutNewSettings);
-  const created = earlier.createDatabase(name, { sizeLimit: MEGABYTE });
-  await assert.rejects(created, /exists, but without its size limit: .* before 0\.3\.0/);
-  await assert.rejects(earlier.setSizeLimit(name, MEGABYTE), /before 0\.3\.0, which ignores size_limit/);
-  await assert.rejects(earlier.setAccess(name, "none"), /before 0\.3\.0, which ignores access/);
-
-  const upgraded = through((url, init) => (init.method === "POST" ? withoutNewSettings : fetch)(url, init));
-  const limited: DatabaseInfo = await upgraded.createDatabase(named("upgraded"), { sizeLimit: MEGABYTE });
-  assert.equal(limited.size_limit, MEGABYTE);
-});
-
 test("a node that lacks a path is not taken for a missing database", async () => {
   const earlier = through((url, init) => fetch(url.replace("/tidemark/v1/", "/tidemark/v0/"), init));
   const calls = [
@@ -193,13 +174,12 @@ test("what would reach another path or remove a limit by accident is not sent", 
   }
 });
 
-test("reads are set, and a leader that ignores them is reported", async () => {
+test("reads are fresh until they are set", async () => {
   const name = named("fresh");
-  assert.equal((await admin.createDatabase(name, { reads: "fresh" })).reads, "fresh");
+  assert.equal((await admin.createDatabase(name)).reads, "fresh");
   assert.equal((await admin.setReads(name, "global")).reads, "global");
   assert.equal((await admin.setReads(name, "session")).reads, undefined);
-  const ignored = through(withoutNewSettings).createDatabase(named("not-fresh"), { reads: "fresh" });
-  await assert.rejects(ignored, /exists, but without fresh reads.*before 0\.4\.0/);
+  assert.equal((await admin.createDatabase(named("global"), { reads: "global" })).reads, "global");
 });
 
 test("a transaction is reverted, and a later value stays if that is chosen", async () => {

@@ -4,7 +4,6 @@
 //! could delay Raft heartbeats and cost the leader its lease. When 16,384 lines are queued, further ones are dropped and counted.
 
 mod fields;
-mod targets;
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -109,8 +108,7 @@ impl<W: Write> Write for Redacted<W> {
 /// Builds the filter for `text`. A level without a module does not apply to [`LIBRARY_FILTER`].
 fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     // The user's directives come last, because the later of two directives for one module wins.
-    let directives = targets::with_moved_modules(text);
-    let filter = EnvFilter::try_new(format!("{LIBRARY_FILTER},{directives}"));
+    let filter = EnvFilter::try_new(format!("{LIBRARY_FILTER},{text}"));
     filter.with_context(|| format!("log filter '{text}'"))
 }
 
@@ -177,62 +175,5 @@ mod tests {
         assert_eq!(lines("warn,openraft=info"), ["consensus"]);
         assert_eq!(lines("info,openraft=info"), ["ours", "consensus"]);
         assert!(filter("info,=").is_err());
-    }
-
-    #[test]
-    fn a_filter_of_an_earlier_release_selects_the_same_lines() {
-        let log = || {
-            tracing::info!(target: "tidemark_server::run", "node");
-            tracing::info!(target: "tidemark_cli::commands::wan", "wan");
-            tracing::info!(target: "tidemark_host::thread_pool", "pool");
-            tracing::info!(target: "tidemark_replica::replica", "replica");
-        };
-        let voter = || {
-            tracing::info!(target: "tidemark_primary::state_machine", "machine");
-            tracing::info!(target: "tidemark_consensus::log::tail", "log");
-            tracing::info!(target: "tidemark_history::archive::writer", "history");
-            tracing::info!(target: "tidemark_replication::ship::replica_stream", "ship");
-        };
-        for (text, expected) in [
-            ("tidemark_primary=debug", "machine log history ship"),
-            ("info,tidemark_primary=warn", ""),
-            ("tidemark_primary::machine", "machine"),
-            ("tidemark_primary::archive::keeper=info", "history"),
-            (
-                "tidemark_primary::consensus=off,tidemark_primary",
-                "machine history ship",
-            ),
-            ("tidemark_replica=debug", ""),
-            ("info,tidemark_replica=off", "machine log history ship"),
-        ] {
-            assert_eq!(logged(text, voter).join(" "), expected, "{text}");
-        }
-        for (text, expected) in [
-            ("tidemark_cli", "node wan"),
-            ("info,tidemark_cli=warn", "pool replica"),
-            ("tidemark_cli::node=info,tidemark_cli=warn", "node"),
-            ("tidemark_cli=info,tidemark_server::run=off", "wan"),
-            ("tidemark=info,tidemark_engine=off", "node wan replica"),
-            ("warn,tidemark_replica=debug", "replica"),
-        ] {
-            assert_eq!(logged(text, log).join(" "), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn a_filter_for_the_gateway_selects_the_lines_of_its_apis() {
-        let log = || {
-            tracing::info!(target: "tidemark_d1::databases", "list");
-            tracing::info!(target: "tidemark_d1::transfer::import", "import");
-            tracing::info!(target: "tidemark_hrana::dump", "dump");
-            tracing::info!(target: "tidemark_live::apps::failure", "app");
-        };
-        for (text, expected) in [
-            ("tidemark_gateway", "list import dump app"),
-            ("tidemark_gateway::d1,tidemark_gateway=off", "list import"),
-            ("info,tidemark_gateway::hrana=off", "list import app"),
-        ] {
-            assert_eq!(logged(text, log).join(" "), expected, "{text}");
-        }
     }
 }

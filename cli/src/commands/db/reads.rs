@@ -27,15 +27,10 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 struct Status {
     node: NodeId,
     /// `None` if the node keeps no copy of the database, and so forwards its reads.
-    #[serde(default = "reads_of_earlier_releases")]
     reads: Option<Reads>,
     /// The node may still go through earlier values of the setting.
     #[serde(default)]
     lags: bool,
-}
-
-fn reads_of_earlier_releases() -> Option<Reads> {
-    Some(Reads::Session)
 }
 
 impl Databases {
@@ -111,7 +106,7 @@ async fn check(
     let (_, status) = answer.context("it does not answer")??;
     ensure!(
         !status.lags && status.reads.is_none_or(|it| it == wanted),
-        "it is cut off, lags behind, or runs a version before 0.4.0"
+        "it is cut off, lags behind, or has not learned of it yet"
     );
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::commands::transfer::{Refused, Target};
 use crate::progress;
 use crate::terminal::{self, note};
 
-/// Lets an administrator's migration pass the size limit. It does nothing for other tokens, and at nodes before 0.4.0.
+/// Lets an administrator's migration pass the size limit. It does nothing for other tokens.
 const IGNORE_SIZE_LIMIT: &str = "PRAGMA ignore_size_limit;";
 
 /// How often `apply` recomputes the pending migrations after concurrent changes, before it gives up.
@@ -179,8 +179,7 @@ pub(super) async fn pending(
     // Omit CREATE TABLE if the table exists: even IF NOT EXISTS needs the `schema` permission, which the token may lack.
     let create = plan.entries.is_none().then(|| ledger.create_statement());
     let create = create.unwrap_or_default();
-    let mut has_checks = false;
-    let mut prepare = |migration: &MigrationFile, kept: &BTreeSet<&str>| {
+    let prepare = |migration: &MigrationFile, kept: &BTreeSet<&str>| {
         if let Some(rejection_reason) = &migration.rejection_reason {
             bail!("{rejection_reason}");
         }
@@ -196,8 +195,7 @@ pub(super) async fn pending(
         }
         let skips_checks = unchecked.contains(&&migration.name);
         let check = script::drop_check(&body).filter(|_| !skips_checks);
-        let (is_checked, check) = (check.is_some(), check.unwrap_or_default());
-        has_checks |= is_checked;
+        let check = check.unwrap_or_default();
         // A node deduplicates imports of identical files. A unique SQL comment keeps two clients' imports apart.
         let unique = ledger.client.new_request_id();
         let record = ledger.record_statements(migration) + &ledger.assert_recorded_sql(kept);
@@ -262,11 +260,6 @@ pub(super) async fn pending(
     }
     if !migrations.is_empty() {
         check_earlier_guards(plan, checks)?;
-    }
-    if has_checks && ledger.cannot_check_drops().await {
-        note!(
-            "warning: nodes before 0.3.0 do not check whether dropping a table costs or doubles rows of another"
-        );
     }
     Ok(migrations)
 }

@@ -180,13 +180,6 @@ impl Ledger {
             quoted(&self.table)
         )
     }
-
-    /// Whether the node is of a release that ignores `PRAGMA check_drops`.
-    pub(super) async fn cannot_check_drops(&self) -> bool {
-        let database = self.client.database(&self.uuid);
-        let answer = database.prepare("PRAGMA check_drops").first::<i64>().await;
-        matches!(answer, Ok(None))
-    }
 }
 
 /// Returns an expression that fails if the condition holds.

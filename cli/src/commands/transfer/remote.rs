@@ -305,7 +305,7 @@ impl Remote {
             );
         };
         download(node, link, into).await?;
-        if from == ExportFrom::Leader {
+        if from != ExportFrom::OwnCopy {
             return Ok(None);
         }
         let result = report.result.unwrap_or_default();
@@ -313,14 +313,6 @@ impl Remote {
             .as_str()
             .and_then(|name| name.split('.').nth(1));
         let bookmark = bookmark.and_then(|bookmark| bookmark.parse().ok());
-        if let ExportState::Past(past) = wanted {
-            if bookmark != Some(past) {
-                bail!(
-                    "the leader runs an earlier version, which cannot export a past state: export a branch of it"
-                );
-            }
-            return Ok(None);
-        }
         bookmark
             .map(Some)
             .context("the node does not say which state it exported")
