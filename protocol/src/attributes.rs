@@ -244,7 +244,7 @@ mod tests {
             (r#"{"drop_protection":true}"#, true),
             (r#"{"drop_protection":false}"#, false),
         ] {
-            let stored: Attributes = serde_json::from_str(json).unwrap();
+            let stored: Attributes = serde_json::from_str(json).expect("attributes");
             assert_eq!(stored.to_json(), json);
             let uuid = DatabaseId::from_bytes([1; 16]);
             for it in [stored.of_branch(uuid), stored.of_undeleted(uuid), stored] {
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn a_pragma_counts_for_its_token_for_ten_minutes() {
         let json = r#"{"foreign_keys_off":{"00000001":1000}}"#;
-        let stored: Attributes = serde_json::from_str(json).unwrap();
+        let stored: Attributes = serde_json::from_str(json).expect("attributes");
         assert!(stored.has_recent_foreign_keys_off(TokenTag(1), 600_999));
         assert!(!stored.has_recent_foreign_keys_off(TokenTag(1), 601_000));
         assert!(!stored.has_recent_foreign_keys_off(TokenTag(2), 1000));

@@ -127,7 +127,7 @@ pub fn up(text: &str) -> anyhow::Result<Up> {
             Some(Mark::DescribedDown | Mark::Rollback)
                 if !may_write(&sql) || !is_complete(&format!("{sql};")) => {}
             Some(Mark::DescribedDown | Mark::Rollback)
-                if is_note(piece, rest) && only_adds(&text) => {}
+                if is_note(piece, rest) && only_adds(text) => {}
             Some(mark @ (Mark::PlainDown | Mark::DescribedDown | Mark::Rollback)) => ensure!(
                 !is_up || !is_followed_by_sql(mark, rest),
                 "the SQL below line {line} seems to undo the migration: mark the parts with `-- migrate:up` and \

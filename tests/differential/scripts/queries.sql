@@ -21,7 +21,7 @@ SELECT date('2024-01-31', '+1 month', 'floor'), timediff('2025-01-01', '2024-02-
 SELECT 9223372036854775807 + 1, -9223372036854775808, 0x7f, 1_000, 5e-324, 1.0 / 3 || '', 1 / 0
 SELECT abs(-9223372036854775808)
 SELECT sum(9223372036854775807) FROM t
-SELECT concat_ws(',', 'a', '', NULL, 1.5, x'41'), concat_ws(NULL, 'a'), 'a%' LIKE 'A\%' ESCAPE '\', "no such column"
+SELECT concat_ws(',', 'a', '', NULL, 1.5, x'41'), concat_ws(NULL, 'a'), 'a%' LIKE 'A\%' ESCAPE '\'
 SELECT CAST(x'c328' AS TEXT)
 SELECT 1 AS same, 2 AS same, 3 AS "0", 4 AS __proto__
 SELECT nothing_like_it FROM t

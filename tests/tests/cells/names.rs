@@ -45,6 +45,11 @@ async fn create(api: &Api, name: &str, cell: u32, request: u32) -> Reply {
     .await
 }
 
+/// Creates a database in the cell of the node that is asked, so that a retry at another node meets another cell.
+async fn create_nearby(api: &Api, name: &str, request: u32) -> Reply {
+    send(api, Method::POST, "", json!({ "name": name }), request).await
+}
+
 async fn delete(api: &Api, name: &str, request: u32) {
     result(&send(api, Method::DELETE, name, json!({}), request).await);
 }
@@ -109,8 +114,8 @@ async fn two_cells_that_race_for_a_name_create_one_database() {
 
         let name = format!("retry-{n}");
         let (a, b) = tokio::join!(
-            create(&home, &name, 0, 30 + n),
-            create(&far, &name, 1, 30 + n)
+            create_nearby(&home, &name, 30 + n),
+            create_nearby(&far, &name, 30 + n)
         );
         assert_eq!(result(&a), result(&b));
     }
@@ -145,10 +150,11 @@ async fn a_deleted_name_passes_to_another_cell_with_its_generations() {
         let info = api.get("/db/shop/info").await.unwrap();
         info.json["current_generation"].as_u64().unwrap()
     };
-    let first = result(&create(&far, "shop", 1, 1).await);
+    let first = result(&create_nearby(&far, "shop", 1).await);
+    assert_eq!(listed(&home, "").await, ["shop@1"]);
     let before = generation(&far).await;
     delete(&far, "shop", 2).await;
-    let late_retry = create(&home, "shop", 0, 1).await;
+    let late_retry = create_nearby(&home, "shop", 1).await;
     assert_eq!(result(&late_retry), first);
     result(&create(&home, "shop", 0, 3).await);
     assert_eq!(generation(&home).await, before + 2);
