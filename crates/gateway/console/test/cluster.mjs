@@ -19,6 +19,7 @@ await visit(url, { program }, async (page) => {
   await openPage(page, "query");
   await runSql(page, "CREATE TABLE boats (name TEXT, metres REAL); INSERT INTO boats VALUES ('Wren', 7.5), ('Petrel', 11)");
   await text(page, "#answer", (answer) => answer.includes("answered by ENAM primary"));
+  await page.selectOption("#contract", "session");
   await runSql(page, "SELECT name, metres FROM boats ORDER BY metres");
   await text(page, "#results tbody", (rows) => rows === "Wren7.5Petrel11");
   const answer = await text(page, "#answer", (answer) => answer.includes("answered by WEUR replica"));

@@ -17,11 +17,7 @@ async fn start(clocks: &Clocks, voters: usize, replicas: usize) -> Cell {
         replicas,
         relays: true,
     };
-    let flags: &[&str] = match replicas {
-        0 => &["--database-reads", "fresh"],
-        _ => &[],
-    };
-    let cell = Cell::with_flags(&clocks.program(), layout, flags).await;
+    let cell = Cell::of(&clocks.program(), layout).await;
     let leader = &cell.voters[cell.leader().await];
     leader.api().create("shop").await;
     write(
