@@ -43,17 +43,30 @@ static Table *tidemarkFindTable(sqlite3 *db, Pgno root, VTable *pVtab){
   return 0;
 }
 
-/* Returns the virtual table, or the table with a vector index, whose content a shadow table holds. */
+/* Whether FTS5 does without the shadow table with this ending. SQLite still takes a table of that name for one. */
+static int tidemarkOmitsShadow(Table *pOwner, const char *zTail){
+  int isContent = sqlite3StrICmp(zTail, "_content")==0;
+  if( !isContent && sqlite3StrICmp(zTail, "_docsize")!=0 ) return 0;
+  for(int i=3; i<pOwner->u.vtab.nArg; i++){
+    /* FTS5 knows an option by any start of its name. */
+    const char *zArg = pOwner->u.vtab.azArg[i], *zValue = strchr(zArg, '=');
+    int isNamed = zValue && sqlite3StrNICmp(zArg, isContent ? "content" : "columnsize", strcspn(zArg, " ="))==0;
+    if( isNamed && (isContent || strchr(zValue, '0')) ) return 1;
+  }
+  return 0;
+}
+
+/* Returns the virtual table, or the table with a vector index, whose content a shadow table holds. Any other owns itself. */
 static Table *tidemarkShadowOwner(sqlite3 *db, Table *pTab){
   const char *zTail = strrchr(pTab->zName, '_');
-  int isShadow = (pTab->tabFlags & TF_Shadow)!=0;
-  if( zTail==0 || !(isShadow || sqlite3StrICmp(zTail, "_shadow")==0) ) return pTab;
+  if( zTail==0 ) return pTab;
   char *zHead = sqlite3DbStrNDup(db, pTab->zName, zTail - pTab->zName);
   if( zHead==0 ) return 0;
   Index *pIdx = sqlite3FindIndex(db, zHead, "main");
-  Table *pOwner = isShadow ? sqlite3FindTable(db, zHead, "main") : pIdx ? pIdx->pTable : pTab;
+  Table *pOwner = sqlite3FindTable(db, zHead, "main");
   sqlite3DbFree(db, zHead);
-  return pOwner;
+  if( pIdx && IsVectorIndex(pIdx) && sqlite3StrICmp(zTail, "_shadow")==0 ) return pIdx->pTable;
+  return pOwner && sqlite3IsShadowTableOf(db, pOwner, pTab->zName) && !tidemarkOmitsShadow(pOwner, zTail) ? pOwner : pTab;
 }
 
 void tidemark_opened_tables(sqlite3_stmt *pStmt, void *pArg, void (*xTable)(void*, const char*, int, const void*)){
