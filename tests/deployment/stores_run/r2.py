@@ -71,6 +71,8 @@ class R2(Store):
         url = urllib.parse.urlsplit(target)
         bucket, _, key = urllib.parse.unquote(url.path)[1:].partition("/")
         query = dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True))
+        if method == "GET" and "versions" in query:
+            raise Refusal(501, "NotImplemented")
         check_limits(method, bucket, key, query, headers)
         if method == "GET" and query.get("list-type") == "2":
             return self._list(query.get("prefix", ""), query.get("continuation-token", "empty:")), {}

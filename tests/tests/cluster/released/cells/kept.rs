@@ -32,13 +32,18 @@ impl Kept<'_> {
         self.run(&[&["restore", "--from"], &source[..], more].concat());
     }
 
-    /// The place of a cell's backup, and the flag with its key.
+    /// The place of a cell's backup, and the flags with its key and its jurisdiction's store.
     pub(super) fn backup(&self, cell: &str) -> Vec<String> {
         let root = self.0.display();
-        vec![
+        let mut words = vec![
             format!("file://{root}/backup/{cell}"),
             format!("--archive-key={root}/archive.key"),
-        ]
+        ];
+        // The kept backup has a database of this jurisdiction in the general store.
+        words.extend(
+            (cell == "far").then(|| format!("--backup-jurisdiction=eu=file://{root}/backup/eu")),
+        );
+        words
     }
 
     /// The kept voter of a cell, with its backup. It is not started.
