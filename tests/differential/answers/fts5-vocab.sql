@@ -17,3 +17,5 @@ SELECT term, col, cnt FROM cols WHERE term IN ('ant', 'bee', 'cat')
 --> [["ant", "a", 2], ["ant", "b", 1], ["bee", "a", 2], ["bee", "b", 1], ["cat", "b", 1]]
 SELECT term, doc, offset FROM places WHERE term IN ('ant', 'bee', 'cat')
 --> [["ant", 1, 0], ["ant", 1, 2], ["ant", 1, 0], ["bee", 1, 1], ["bee", 2, 0], ["bee", 2, 1], ["cat", 1, 1]]
+SELECT term FROM words WHERE term = 'ant' OR (term = 'cat' AND doc = 1) ORDER BY 1
+--> [["ant"], ["cat"]]
