@@ -101,6 +101,8 @@ pub(crate) struct Access {
     roots: Option<Vec<u8>>,
     /// The saved connection, whose token is used if no other was given.
     saved: Option<SavedConnection>,
+    /// The URLs that the user has named or saved.
+    given: Vec<String>,
 }
 
 /// Parses a node's URL. One without a scheme gets `http` on this machine, and otherwise `https`, which protects the token.
@@ -186,7 +188,7 @@ fn given_or_saved(urls: &[String]) -> anyhow::Result<Option<Vec<String>>> {
 impl Access {
     /// Returns a client builder for the node at `url`.
     pub(crate) fn client(&self, url: &str) -> ClientBuilder {
-        let mut builder = Client::builder(url);
+        let mut builder = Client::builder(url).learned_from(&self.given);
         if let Some(token) = self.token_for(url) {
             builder = builder.token(token.reveal());
         }
@@ -286,7 +288,8 @@ impl TrustArgs {
         };
         // A client sends one token to all of its nodes, so use the saved token only if every URL is saved.
         let saved = saved.filter(|saved| urls.iter().all(|url| saved.has_url(url)));
-        let access = self.access(token, saved)?;
+        let mut access = self.access(token, saved)?;
+        access.given.clone_from(&urls);
         Ok(Nodes { urls, access })
     }
 
@@ -305,6 +308,7 @@ impl TrustArgs {
             token,
             roots,
             saved,
+            given: Vec::new(),
         })
     }
 
@@ -463,6 +467,19 @@ mod tests {
             assert!(advice(cause).unwrap().contains(words), "{cause}");
         }
         assert_eq!(advice("invalid peer certificate: Expired"), None);
+    }
+
+    #[test]
+    fn a_command_that_was_given_tls_asks_no_node_without_it() {
+        let (trust, given) = (TrustArgs { tls_ca: None }, ["https://a.example".to_owned()]);
+        let nodes = trust.nodes_with_saved(&given, "a-long-token".parse().ok(), None);
+        let refused = nodes
+            .unwrap()
+            .access
+            .node("http://b.example")
+            .err()
+            .unwrap();
+        assert!(format!("{refused:#}").contains("has no TLS"), "{refused:#}");
     }
 
     #[test]

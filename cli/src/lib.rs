@@ -130,6 +130,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run(command: Option<Command>) -> anyhow::Result<()> {
+    use Command::{Dev, Primary, Recover, Replica, Restore};
+
+    if let None | Some(Dev(_) | Primary(_) | Replica(_) | Recover(_) | Restore(_)) = command {
+        tidemark_host::close_new_files();
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .max_blocking_threads(tidemark_host::budget::Sizes::default().sql_threads)

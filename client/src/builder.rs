@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use reqwest::Url;
 use reqwest::header::HeaderValue;
 use reqwest::redirect::Policy;
-use tidemark_protocol::OnMiss;
 use tidemark_protocol::contract::{DEADLINE_DEFAULT, DEADLINE_MAX};
 use tidemark_protocol::env::{Clock, Random};
+use tidemark_protocol::{OnMiss, steps_down_from_tls};
 use uuid::Uuid;
 
 use crate::client::{Client, Settings};
@@ -48,6 +48,7 @@ enum Route {
 #[debug("ClientBuilder {{ urls: {urls:?}, .. }}")] // Without the token.
 pub struct ClientBuilder {
     urls: Vec<String>,
+    learned_from: Vec<String>,
     token: Option<String>,
     account: String,
     deadline: Duration,
@@ -76,6 +77,7 @@ impl ClientBuilder {
     pub(crate) fn new(url: String) -> Self {
         Self {
             urls: vec![url],
+            learned_from: Vec::new(),
             token: None,
             account: ACCOUNT_DEFAULT.to_owned(),
             deadline: DEADLINE_DEFAULT,
@@ -91,6 +93,12 @@ impl ClientBuilder {
             #[cfg(feature = "tls")]
             root_certificates: None,
         }
+    }
+
+    /// Says that the URLs may come from the answers of these nodes. If one of those has TLS, no other URL may lack it.
+    pub fn learned_from(mut self, urls: &[String]) -> Self {
+        self.learned_from = urls.to_vec();
+        self
     }
 
     /// Adds a fallback node, used when the earlier ones are unreachable.
@@ -204,6 +212,9 @@ impl ClientBuilder {
         let mut nodes = Vec::with_capacity(self.urls.len());
         for url in &self.urls {
             match base_url(url) {
+                Ok(base) if steps_down_from_tls(&self.learned_from, url) => {
+                    faults.push(format!("{base} has no TLS, so the token is not sent there"));
+                }
                 Ok(base) if nodes.contains(&base) => {}
                 Ok(base) => nodes.push(base),
                 Err(fault) => faults.push(fault),
@@ -257,6 +268,8 @@ impl ClientBuilder {
                 .tcp_nodelay(true)
                 // With HTTP/2, retries and health checks would reuse a stalled connection.
                 .http1_only()
+                // Neither a link nor a redirect may step down from TLS.
+                .https_only(nodes.iter().all(|url| url.starts_with("https:")))
                 // A node never redirects, and following a redirect could leak the token.
                 .redirect(Policy::none())
                 .user_agent(concat!("tidemark-client/", env!("CARGO_PKG_VERSION")));

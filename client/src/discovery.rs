@@ -15,7 +15,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tidemark_protocol::cluster::{CLUSTER_PATH, ClusterMap};
 use tidemark_protocol::headers::{CLUSTER, DEADLINE, SERVED_BY};
 use tidemark_protocol::node::Role;
-use tidemark_protocol::{ClusterId, NodeId};
+use tidemark_protocol::{ClusterId, NodeId, steps_down_from_tls};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -82,10 +82,9 @@ impl Client {
         if let Some(node) = map_from {
             match timeout(MAP_TIMEOUT, self.map(&node)).await {
                 Ok(Some(map)) => {
-                    let plain = nearest.plain;
                     let has_new = nearest
                         .selection()
-                        .apply_map(&map, |url| advertised_url(url, plain));
+                        .apply_map(&map, |url| advertised_url(url, &nearest.given));
                     if has_new {
                         self.probe_some(nearest).await;
                     }
@@ -168,11 +167,10 @@ fn role(by: &ServedBy) -> Option<Role> {
     }
 }
 
-/// Validates a discovered node's URL. To protect the token, `http://` is accepted only if `plain` is set, which means that the user
-/// configured an `http://` URL too.
-fn advertised_url(url: &str, plain: bool) -> Option<NodeUrl> {
+/// Validates a discovered node's URL.
+fn advertised_url(url: &str, given: &[String]) -> Option<NodeUrl> {
     let base = base_url(url).ok()?;
-    (plain || base.starts_with("https:")).then(|| base.into())
+    (!steps_down_from_tls(given, &base)).then(|| base.into())
 }
 
 #[cfg(test)]
@@ -181,12 +179,13 @@ mod tests {
 
     #[test]
     fn token_does_not_go_unencrypted_where_only_the_map_says_to() {
-        let told = |url, plain| advertised_url(url, plain).map(|url| url.to_string());
+        let told =
+            |url, given: &str| advertised_url(url, &[given.to_owned()]).map(|url| url.to_string());
         let plain = "http://10.0.0.1:8787";
-        assert_eq!(told(plain, true).as_deref(), Some(plain));
-        assert_eq!(told(plain, false), None);
+        assert_eq!(told(plain, "http://a").as_deref(), Some(plain));
+        assert_eq!(told(plain, "https://a"), None);
         for nonsense in ["", "10.0.0.1:8787", "ftp://10.0.0.1", "http://h/?q"] {
-            assert_eq!(told(nonsense, true), None, "{nonsense}");
+            assert_eq!(told(nonsense, "http://a"), None, "{nonsense}");
         }
     }
 }

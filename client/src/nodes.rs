@@ -30,8 +30,8 @@ pub(crate) struct Nearest {
     selection: Mutex<NodeSelection>,
     /// A round of discovery holds this lock.
     pub(crate) round_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Whether discovered nodes may be contacted without TLS. True if a configured URL is `http://`.
-    pub(crate) plain: bool,
+    /// The configured URLs.
+    pub(crate) given: Vec<String>,
 }
 
 /// How a node failed.
@@ -73,12 +73,12 @@ impl Nodes {
 
     /// `every` is the time between two rounds of discovery.
     pub(crate) fn nearest(urls: Vec<String>, every: Duration) -> Self {
-        let plain = urls.iter().any(|url| url.starts_with("http:"));
+        let given = urls.clone();
         let selection = NodeSelection::new(urls.into_iter().map(Into::into), every);
         Self::Nearest(Nearest {
             selection: Mutex::new(selection),
             round_lock: Arc::default(),
-            plain,
+            given,
         })
     }
 

@@ -1,4 +1,4 @@
-# The Secrets of a cluster without TLS. Make them of random bytes instead of keeping them in a file:
+# The Secrets of a cluster without TLS. No node starts with these empty values. Make them of random bytes:
 #
 #     token=$(openssl rand -hex 32) replica_secret=$(openssl rand -hex 32)
 #     kubectl create secret generic tidemark-primary --from-literal=token="$token" \
@@ -11,9 +11,9 @@ metadata:
   labels: {app.kubernetes.io/name: tidemark, app.kubernetes.io/component: primary}
 type: Opaque
 stringData:
-  token: change-this-token
-  replica-secret: change-this-replica-secret
-  cluster-secret: change-this-cluster-secret
+  token: ""
+  replica-secret: ""
+  cluster-secret: ""
 ---
 # The replicas do not get the cluster secret, with which a node can vote and remove voters.
 apiVersion: v1
@@ -23,5 +23,5 @@ metadata:
   labels: {app.kubernetes.io/name: tidemark, app.kubernetes.io/component: replica-weur}
 type: Opaque
 stringData:
-  token: change-this-token
-  replica-secret: change-this-replica-secret
+  token: ""
+  replica-secret: ""

@@ -86,7 +86,9 @@ impl Api {
         self
     }
 
-    pub(crate) fn with_token(self, token: Option<String>) -> Self {
+    /// Presents this token with every request.
+    #[must_use]
+    pub fn with_token(self, token: Option<String>) -> Self {
         Self { token, ..self }
     }
 

@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tidemark_client::NodeStatus;
 use tidemark_protocol::cell::CellStatus;
+use tidemark_protocol::steps_down_from_tls;
 use tokio::time::timeout;
 
 use super::{Access, SavedConnection};
@@ -59,14 +60,13 @@ impl SavedConnection {
 
     fn with_voters_of(&self, cell: &CellStatus) -> Option<Self> {
         let voters = Vec::from_iter(voter_urls(cell).map(str::to_owned));
-        let is_tls = |url: &String| url.starts_with("https://");
         let leader = cell
             .members
             .iter()
             .find(|it| Some(it.node) == cell.leader)?;
         let is_current =
             self.has_url(&leader.url) && self.voters.iter().all(|url| voters.contains(url));
-        let drops_tls = self.voters.iter().any(is_tls) && !voters.iter().all(is_tls);
+        let drops_tls = voters.iter().any(|it| steps_down_from_tls(&self.urls, it));
         if is_current || drops_tls || cell.changing || voters.is_empty() {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use tidemark_client::{NodeClient, NodeError};
 use tidemark_protocol::NodeId;
 use tidemark_protocol::cluster::{ClusterMap, KnownReplica, Unlisted, UnlistedCause};
@@ -161,9 +161,6 @@ impl EveryNode {
             .as_deref()
             .context("it has no URL: start it with --advertise")?;
         let first = &self.given.urls[0];
-        if first.starts_with("https:") && !url.starts_with("https:") {
-            bail!("its URL {url} has no TLS, so the token is not sent there");
-        }
         let client = self.given.access.with_token_for(first).node(url)?;
         let answer = request(&client)
             .await

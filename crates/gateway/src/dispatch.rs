@@ -82,6 +82,10 @@ impl Dispatch {
         Self { router, ..self }
     }
 
+    pub(crate) fn is_proxied<B>(&self, request: &Request<B>) -> bool {
+        self.gateway.authenticator.is_proxied(request)
+    }
+
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.gateway.environment.budget
     }

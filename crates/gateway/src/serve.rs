@@ -262,6 +262,12 @@ impl Service {
         if transport == Some(Transport::PlainForbidden) {
             return Ok(refuse_plain_http());
         }
+        if self.dispatch.is_proxied(&request) {
+            let text = "Without tokens, this node refuses what may have come through a proxy: \
+                        give it --token-file, or ask localhost directly, in HTTP/1.1 or later";
+            let refusal = envelope::failure(&Failure::new(FailureKind::Forbidden, text));
+            return Ok(crc::add_to_response(refusal).await);
+        }
         // Routes between nodes may check the client certificate, so attach the TLS details. Queries do not need them.
         let is_own = request.uri().path().starts_with(OWN);
         if let Some(tls_info) = &self.tls_info

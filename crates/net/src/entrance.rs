@@ -81,7 +81,8 @@ impl Sender {
 
 /// Refuses in the format that the client of this path expects.
 fn unauthorized(path: &str) -> Response {
-    let text = "the cluster secret is missing or wrong";
+    let text = "the cluster secret is missing or wrong. A node that checks tokens needs one too, \
+                or it serves no other node: see --cluster-secret-file";
     if ![CELL_PATH, JOIN_PATH, REMOVE_PATH, TRANSFER_PATH].contains(&path) {
         return (StatusCode::UNAUTHORIZED, text).into_response();
     }

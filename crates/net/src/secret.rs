@@ -50,7 +50,7 @@ pub struct AuthorizedPeer {
 }
 
 impl ClusterSecret {
-    /// With an empty list, no secret is sent or required, as on nodes that listen only on loopback.
+    /// With an empty list, no secret is sent or required, as on nodes without tokens.
     pub fn new<S: AsRef<str>>(secrets: &[S]) -> Result<Self, ClusterSecretError> {
         let new = Self::default();
         new.change(secrets).map(|()| new)

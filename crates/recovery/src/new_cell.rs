@@ -116,6 +116,7 @@ pub fn make_cell(recovery: Recovery<'_>, data: &DiskPath) -> anyhow::Result<()> 
         "'{}' is not empty: a cluster begins in a directory of its own",
         data.display()
     );
+    tidemark_host::close_folder(data);
     let encrypted = keys
         .of_target()
         .map(|keys| encrypt_new_directory(data, keys));

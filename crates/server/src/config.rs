@@ -111,6 +111,28 @@ impl Config {
             .collect()
     }
 
+    /// Returns the URLs that decide whether this node may connect to others without TLS.
+    pub(crate) fn given_urls(&self) -> Vec<&String> {
+        let routes = self.routes();
+        let direct = self
+            .voters
+            .iter()
+            .filter(|it| !routes.contains_key(&it.node));
+        let voters = direct.chain(&self.via).map(|it| &it.url);
+        let own = self.advertise.iter().filter(|_| self.upstreams.is_empty());
+        // While a cell moves to TLS, its voters have addresses of both kinds.
+        let is_moving = self.plain_http == PlainHttp::All;
+        let cell = voters
+            .chain(own)
+            .filter(|it| !is_moving || it.starts_with("http:"));
+        let others = self.upstreams.iter().chain(&self.parents);
+        others
+            .chain(&self.join)
+            .chain(&self.home)
+            .chain(cell)
+            .collect()
+    }
+
     /// Returns the base URL of a node that listens on `address` and advertises no other.
     pub(crate) fn url_of(&self, address: SocketAddr) -> String {
         let scheme = if self.tls_cert.is_some() {

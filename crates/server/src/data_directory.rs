@@ -154,6 +154,7 @@ impl DataDirectory {
         directory
             .create_dir_all()
             .map_err(io_error("make", directory))?;
+        tidemark_host::close_folder(directory);
         let lock = lock(directory, DiskPath::create)?;
         let path = directory.join(IDENTITY);
         let file = NodeFile::read(directory)?;

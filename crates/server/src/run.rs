@@ -102,7 +102,9 @@ pub fn run_in(
                 clock: Arc::new(SystemClock),
                 random: Arc::new(SystemRandom),
                 connector: Arc::new(
-                    TlsConnector::new(tls.trust.clone(), tls.certificate.as_ref()).within(&budget),
+                    TlsConnector::new(tls.trust.clone(), tls.certificate.as_ref())
+                        .given(&config.given_urls())
+                        .within(&budget),
                 ),
                 disk: Arc::clone(directory.path().disk()),
             },

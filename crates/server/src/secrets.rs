@@ -8,8 +8,9 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use tidemark_apps::Apps;
 use tidemark_gateway::{Keyring, SigningKey, TokenKeys};
-use tidemark_host::redact;
+use tidemark_host::{SystemRandom, redact};
 use tidemark_net::ClusterSecret;
+use tidemark_protocol::env::Random as _;
 use tracing::{info, warn};
 
 use crate::config::{Config, Secret};
@@ -98,6 +99,12 @@ impl Secrets {
             let loaded = secrets.load(file.kind, &file.path, &file.first);
             loaded.context(file.kind.setting())?;
         }
+        if !(config.needs_no_token() || config.has_cluster_secret() || config.has_replica_secret())
+        {
+            // The routes between nodes bypass tokens, so close them with a secret that nobody has.
+            let unknown = u128::from_be_bytes(SystemRandom.bytes16());
+            secrets.cluster.change(&[format!("{unknown:032x}")])?;
+        }
         Ok(secrets)
     }
 
@@ -183,6 +190,29 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn a_file_without_a_credential_never_opens_a_node() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("file");
+        let settings: [fn(&mut Config) -> &mut Option<PathBuf>; 5] = [
+            |it| &mut it.token_file,
+            |it| &mut it.token_key_file,
+            |it| &mut it.token_signing_key,
+            |it| &mut it.cluster_secret_file,
+            |it| &mut it.replica_secret_file,
+        ];
+        for content in [None, Some(""), Some(" \n"), Some("# none\n")] {
+            if let Some(content) = content {
+                std::fs::write(&path, content).unwrap();
+            }
+            for (index, setting) in settings.iter().enumerate() {
+                let mut config = Config::default();
+                *setting(&mut config) = Some(path.clone());
+                assert!(Secrets::open(&config).is_err(), "{index}: {content:?}");
+            }
+        }
+    }
 
     #[test]
     fn an_invalid_file_changes_nothing() {

@@ -388,14 +388,9 @@ impl Setup<'_> {
         ))
     }
 
-    /// Adds the replication route for child replicas. If clients need tokens but nodes have no secret, the route is omitted, because
-    /// it would expose all data without authentication.
+    /// Adds the replication route for child replicas.
     fn add_replication_route(&self, router: Dispatch, replica: &Replica) -> Dispatch {
         let config = self.config;
-        if !(config.has_cluster_secret() || config.has_replica_secret() || config.needs_no_token())
-        {
-            return router;
-        }
         router.merge(if config.node_certificates == NodeCertificates::Required {
             tidemark_net::require_certificate(replica.routes())
         } else {

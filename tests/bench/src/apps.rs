@@ -129,7 +129,7 @@ fn header(issuer: &Issuer, user: u64) -> String {
 }
 
 fn get(path: &str, headers: &str) -> Vec<u8> {
-    format!("GET /tidemark/v1/{path} HTTP/1.1\r\nhost: bench\r\n{headers}\r\n").into_bytes()
+    format!("GET /tidemark/v1/{path} HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n").into_bytes()
 }
 
 fn scattered(number: u64, rows: u64) -> u64 {

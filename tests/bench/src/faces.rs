@@ -129,7 +129,7 @@ impl Socket {
         let mut stream = BufReader::new(TcpStream::connect(address).await?);
         stream.get_ref().set_nodelay(true)?;
         let hello = format!(
-            "GET /db/{database}/ HTTP/1.1\r\nhost: bench\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+            "GET /db/{database}/ HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
              sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
              sec-websocket-protocol: hrana3\r\n\r\n"
         );

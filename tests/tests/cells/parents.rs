@@ -438,6 +438,6 @@ async fn replica_secret_opens_the_stream_settings_and_names_and_no_other_route()
     .await;
     assert_eq!(
         status(&guarded, Method::GET, "stream", "token-of-the-test").await,
-        404
+        401
     );
 }

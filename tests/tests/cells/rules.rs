@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod column;
+mod nodes;
 mod site;
 mod tables;
 

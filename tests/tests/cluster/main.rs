@@ -4,6 +4,7 @@
 
 mod backup;
 mod bad_input;
+mod closed;
 mod contracts;
 mod data_set;
 mod dev;

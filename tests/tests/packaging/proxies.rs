@@ -19,6 +19,7 @@ use tokio_tungstenite::client_async;
 use crate::node_program;
 
 pub(crate) const NGINX: &str = include_str!("../../../deploy/proxy/nginx.conf");
+const TOKEN: &str = "token-of-the-tests";
 const CADDY: &str = include_str!("../../../deploy/proxy/Caddyfile");
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,7 +88,8 @@ async fn check_outage(base: &str, roots: &Path) {
 async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
     let home = tempfile::tempdir().expect("make a temporary directory");
     let roots = Authority::found(home.path()).roots();
-    let mut cluster = Cluster::start(node_program(), &[Place::near("APAC")]).await;
+    let mut cluster =
+        Cluster::with_flags(node_program(), &[Place::near("APAC")], &["--token", TOKEN]).await;
     let sample = sample.replace("127.0.0.1:8787", &cluster.replicas[0].address().to_string());
     let at_root = sample
         .replace("redir /sql /sql/ 308", "")
@@ -101,7 +103,7 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
             Err(error) => return skipped(&format!("{command:?}: {error}")),
         };
         let base = format!("https://localhost:{port}{prefix}");
-        let api = Api::with_roots(&base, &roots);
+        let api = owner(&base, &roots);
         wait::soon("the proxy answers", async || {
             assert_eq!(proxy.ended(), None, "{command:?}");
             api.get("/health").await.ok()
@@ -113,7 +115,7 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
             .await
             .expect("answers in time");
         check_browser(&base, &roots, database).await;
-        timeout(wait::SOON, check_streams(&base, &roots, database, ""))
+        timeout(wait::SOON, check_streams(&base, &roots, database, TOKEN))
             .await
             .expect("events in time");
         proxies.push((proxy, base));
@@ -124,8 +126,12 @@ async fn check(sample: &str, prepare: fn(&str, &Path, u16) -> Command) {
     }
 }
 
+fn owner(base: &str, roots: &Path) -> Api {
+    Api::with_roots(base, roots).with_token(Some(TOKEN.to_owned()))
+}
+
 async fn check_transfers(base: &str, roots: &Path, database: &str) {
-    let tool = TransferTool::through(Api::with_roots(base, roots), base.to_owned());
+    let tool = TransferTool::through(owner(base, roots), base.to_owned());
     // The file is larger than nginx allows by default.
     let text = "tide".repeat(100_000);
     let rows = format!("INSERT INTO t VALUES ('{text}');\n").repeat(3);
@@ -137,7 +143,7 @@ async fn check_transfers(base: &str, roots: &Path, database: &str) {
     shell
         .args(["shell", "--url", base, "--database", database, "--tls-ca"])
         .arg(roots);
-    shell.args(["-c", "SELECT sum(length(v)) FROM t"]);
+    shell.args(["--token", TOKEN, "-c", "SELECT sum(length(v)) FROM t"]);
     let ran = program::run(&mut shell, wait::SOON)
         .await
         .expect("start the shell");
@@ -151,10 +157,7 @@ async fn check_hrana(base: &str, roots: &Path, database: &str) {
         assert_eq!(rows.map(Vec::len), Some(3), "{answer}");
     };
     let body = json!({ "requests": [{ "type": "execute", "stmt": stmt }] }).to_string();
-    let (api, path) = (
-        Api::with_roots(base, roots),
-        format!("/db/{database}/v3/pipeline"),
-    );
+    let (api, path) = (owner(base, roots), format!("/db/{database}/v3/pipeline"));
     let reply = api
         .send(Method::POST, &path, &[], body)
         .await
@@ -167,7 +170,7 @@ async fn check_hrana(base: &str, roots: &Path, database: &str) {
     let request =
         |id: u32, request| json!({ "type": "request", "request_id": id, "request": request });
     for message in [
-        json!({ "type": "hello" }),
+        json!({ "type": "hello", "jwt": TOKEN }),
         request(1, json!({ "type": "open_stream", "stream_id": 0 })),
         request(
             2,
@@ -291,6 +294,7 @@ async fn check_browser(base: &str, roots: &Path, database: &str) {
     let query = http.post(format!("{base}{}/query", Api::path(database)));
     let query = query.header("origin", url.origin().ascii_serialization());
     let query = query
+        .bearer_auth(TOKEN)
         .header("accept-encoding", "gzip, zstd")
         .body(r#"{"sql":"SELECT v FROM t"}"#);
     let answer = query.send().await.expect("an answer");

@@ -142,6 +142,7 @@ impl Folder {
         }
         let parent = path.parent().filter(|parent| *parent != Path::new(""));
         let staging = create_temp_dir(parent.unwrap_or(Path::new(".")))?;
+        tidemark_host::close_folder(staging.path());
         let mut folder = Self {
             path: staging.path().to_owned(),
             authority: Authority::generate()?,

@@ -60,6 +60,14 @@ fn config(dir: &Path, node: &str, role: Role) -> Config {
 }
 
 #[test]
+fn the_folder_is_closed_to_other_users() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("cluster");
+    output(&dir, &["init", "--primary", "ENAM=a.example"]).unwrap();
+    assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o077, 0);
+}
+
+#[test]
 fn each_node_gets_what_it_needs_and_no_more() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("cluster");

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use tidemark_gateway::SigningKey;
+use tidemark_server::config::credentials::CLUSTER_SECRET;
 use tidemark_server::config::{Config, Secret};
 
 use crate::commands::private_file;
@@ -38,6 +39,7 @@ pub(super) fn require(data: &Path, config: &mut Config) -> anyhow::Result<Secret
     }
     fs::write(&public, SigningKey::read(&key)?.public_pem())
         .with_context(|| format!("write '{}'", public.display()))?;
+    config.cluster_secret = Some(self::secret(data, CLUSTER_SECRET)?);
     config.token_file = Some(token);
     config.token_key_file = Some(public);
     Ok(secret)

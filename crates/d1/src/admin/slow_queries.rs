@@ -22,7 +22,7 @@ use tidemark_protocol::cluster::{
 };
 use tidemark_protocol::d1::{ACCOUNT, Database};
 use tidemark_protocol::sql::{Verb, head, tokens};
-use tidemark_protocol::{DatabaseId, NodeId, Region};
+use tidemark_protocol::{DatabaseId, NodeId, Region, steps_down_from_tls};
 
 use self::asking::Step;
 use super::{index_advice, replicas, status};
@@ -207,8 +207,7 @@ async fn add_nodes(step: Step<'_>, nodes: Vec<ClusterNode>, path: &str, list: &m
 
 async fn of_node(step: Step<'_>, node: &ClusterNode, path: &str) -> Result<SlowQueries, String> {
     let url = node.url.as_deref().ok_or("it has no --advertise")?;
-    let has_tls = |url: &str| url.starts_with("https:");
-    if step.call.gateway.url.as_deref().is_some_and(has_tls) && !has_tls(url) {
+    if steps_down_from_tls(step.call.gateway.url.as_slice(), url) {
         return Err(format!("{url} has no TLS, so the token is not sent there"));
     }
     let part: SlowQueries = step.ask_node(url, path).await.map_err(|it| it.message)?;

@@ -1,26 +1,26 @@
 //! Authenticates API requests.
 //!
 //! If tokens are configured, each request needs one. A token from the token file allows everything, and a signed token lists its own
-//! permissions. Without tokens, any local program may use the API. A web page in a local browser could reach it too, so two checks
-//! reject pages of other sites:
+//! permissions. Without tokens, any local program may use the API. Others could reach it through a proxy, or
+//! through a web page in a local browser, so such requests are refused:
 //!
+//! - A proxy shows in the headers that it adds, in `Host`, or in HTTP/1.0, which nginx sends by default.
 //! - Cross-site requests are detected by the browser's `Origin` and `Sec-Fetch-Site` headers.
 //! - With DNS rebinding, an attacker's domain resolves to this machine, so the page's GET requests look same-site and have no
-//!   `Origin`. Their `Host` must therefore name this node. Unsafe methods such as POST always have `Origin` and skip this check,
-//!   because a Cloudflare Worker's binding sends the same `Host` to every node.
+//!   `Origin`. Their `Host` shows them too.
 
 use std::net::SocketAddr;
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version};
 use tidemark_protocol::{Failure, FailureKind, is_loopback_host};
 
 use crate::access::audit::Principal;
 use crate::access::keyring::SignedToken;
 use crate::access::{Keyring, Permissions};
-use crate::http::header::{self, SEC_FETCH_SITE};
+use crate::http::header::{self, FORWARDED_BY, SEC_FETCH_SITE};
 
 /// Cloudflare's older header for a token. Its companion `x-auth-email` is ignored.
 const AUTH_KEY: HeaderName = HeaderName::from_static("x-auth-key");
@@ -73,8 +73,7 @@ impl Authenticator {
     ) -> Identity {
         let headers = &head.headers;
         if self.keyring.is_empty() {
-            let is_rebound = head.method.is_safe() && !self.is_own_host(headers);
-            let admitted = if is_rebound || is_foreign_page(headers) {
+            let admitted = if is_foreign_page(headers) {
                 let text = "Without tokens, pages of other sites may not use this node";
                 Err(Failure::new(FailureKind::Forbidden, text))
             } else {
@@ -106,16 +105,31 @@ impl Authenticator {
         self.keyring.is_empty() || self.keyring.verify_signed(token.as_bytes()).is_ok()
     }
 
-    /// Whether `Host` names this node, or is absent.
-    fn is_own_host(&self, headers: &HeaderMap) -> bool {
-        headers.get_all(HOST).iter().all(|host| {
-            let host = host.to_str().unwrap_or_default();
-            let Ok(authority) = host.parse::<Authority>() else {
-                return false;
-            };
-            let is_own = |name: &String| name.eq_ignore_ascii_case(authority.host());
-            is_loopback_host(authority.host()) || self.names.iter().any(is_own)
-        })
+    /// Whether this node has no tokens, and a request may come from another machine. Every route refuses it.
+    pub(crate) fn is_proxied<B>(&self, request: &Request<B>) -> bool {
+        let headers = request.headers();
+        let is_of_proxy = |name: &HeaderName| match name.as_str() {
+            // A node adds these two itself, after it has checked the request.
+            "x-forwarded-host" | "x-forwarded-proto" => !headers.contains_key(FORWARDED_BY),
+            "forwarded" | "via" | "x-real-ip" => true,
+            other => other.starts_with("x-forwarded-"),
+        };
+        let is_own_host = |host: &HeaderValue| {
+            let authority = Authority::try_from(host.as_bytes());
+            authority.is_ok_and(|it| self.is_own_host(it.host(), request.method().is_safe()))
+        };
+        self.keyring.is_empty()
+            && (request.version() < Version::HTTP_11
+                || headers.keys().any(is_of_proxy)
+                || !headers.get_all(HOST).iter().all(is_own_host))
+    }
+
+    /// A Worker's binding posts to a name without a domain, such as `d1`, whichever node it reaches.
+    fn is_own_host(&self, host: &str, is_safe_method: bool) -> bool {
+        is_loopback_host(host)
+            || host.ends_with(".localhost")
+            || self.names.iter().any(|it| it.eq_ignore_ascii_case(host))
+            || !(is_safe_method || host.contains(['.', ':']))
     }
 }
 

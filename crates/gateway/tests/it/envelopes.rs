@@ -172,6 +172,38 @@ async fn where_no_token_is_needed_what_reads_must_know_the_node() {
 }
 
 #[tokio::test]
+async fn where_no_token_is_needed_each_sign_of_a_proxy_is_refused() {
+    let (open, guarded) = (Server::leading().await, Server::locked().await);
+    for (name, value) in [
+        ("forwarded", "for=192.0.2.1"),
+        ("via", "1.1 Caddy"),
+        ("x-real-ip", "192.0.2.1"),
+        ("x-forwarded-for", "192.0.2.1"),
+        ("x-forwarded-host", "localhost"),
+        ("x-forwarded-proto", "https"),
+        ("x-forwarded-prefix", "/"),
+        ("host", "db.example"),
+        ("host", "[2001:db8::1]"),
+    ] {
+        let got = open.query(SELECT).header(name, value).await;
+        assert!(
+            got.failure(403, 7403, "forbidden").contains("proxy"),
+            "{name}"
+        );
+        let got = guarded.query(SELECT).header(name, value);
+        got.header("authorization", "Bearer secret").await.result();
+    }
+    // A client cannot pass for a node that has forwarded the request.
+    let posing = open.query(SELECT).header("x-forwarded-for", "192.0.2.1");
+    posing.forwarded().await.failure(403, 7403, "forbidden");
+    // This is all that nginx sends by default.
+    let of_nginx = format!("GET {DATABASES} HTTP/1.0\r\nhost: 127.0.0.1:8787\r\n\r\n");
+    let got = open.exchange(&of_nginx).await;
+    assert!(got.starts_with("HTTP/1.0 403"), "{got}");
+    assert!(open.node.executed().is_empty());
+}
+
+#[tokio::test]
 async fn probes_and_metrics_need_no_token() {
     let server = Server::leading_with(with_tokens).await;
     for path in ["/health", "/ready", "/metrics"] {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::Server;
 
-const HEALTH: &str = "GET /health HTTP/1.1\r\nhost: x\r\n\r\n";
+const HEALTH: &str = "GET /health HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
 async fn start(serving: ServeConfig) -> Server {
     Server::start_as(Double::leading(), Role::Primary, |_| {}, serving).await
@@ -55,7 +55,7 @@ async fn stop_closes_idle_connections_and_waits_for_busy_ones() {
 
 /// Requests `path`, and returns the response's status line and headers.
 async fn head(stream: &mut TcpStream, path: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut seen = Vec::new();
     while !seen.windows(4).any(|end| end == b"\r\n\r\n") {
@@ -103,7 +103,7 @@ async fn stop_cuts_what_does_not_finish() {
     .await;
     server.node.script([Reply::Hang]);
     let mut busy = server.connect().await;
-    let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
+    let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: localhost\r\n\
                    tidemark-deadline: 120s\r\ncontent-length: 11\r\n\r\n{\"sql\":\"x\"}";
     busy.write_all(request.as_bytes()).await.unwrap();
     until(|| !server.node.executed().is_empty()).await;
@@ -160,7 +160,7 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
     let results = bytes::Bytes::from(vec![b' '; 64 << 20]);
     server.node.script([Reply::Answer(results)]);
     let mut stream = server.connect().await;
-    let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: x\r\n\
+    let request = "POST /client/v4/accounts/a/d1/database/shop/query HTTP/1.1\r\nhost: localhost\r\n\
                    content-length: 11\r\n\r\n{\"sql\":\"x\"}";
     stream.write_all(request.as_bytes()).await.unwrap();
     let cut = async {
@@ -175,7 +175,7 @@ async fn client_that_takes_nothing_of_its_answer_is_cut_off() {
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let server = start(ServeConfig::default()).await;
-    let last = "GET /nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    let last = "GET /nowhere HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
     let all = server.exchange(&[HEALTH, last].concat()).await;
     let statuses: Vec<_> = all
         .lines()
@@ -212,8 +212,9 @@ async fn health_says_whether_a_request_to_the_nodes_own_url_runs() {
 #[tokio::test]
 async fn refusal_before_the_body_keeps_the_connection_or_says_that_it_closes() {
     let server = start(ServeConfig::default()).await;
-    let refused =
-        |bytes: usize| format!("POST /none HTTP/1.1\r\nhost: x\r\ncontent-length: {bytes}\r\n\r\n");
+    let refused = |bytes: usize| {
+        format!("POST /none HTTP/1.1\r\nhost: localhost\r\ncontent-length: {bytes}\r\n\r\n")
+    };
     let mut kept = server.connect().await;
     // hyper by itself reads only what has arrived with the head.
     let request = refused(200_000) + &" ".repeat(200_000) + HEALTH;

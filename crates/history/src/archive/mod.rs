@@ -158,6 +158,7 @@ impl Archive {
         let own = || config.directory.join(FOLDER);
         let root = config.folder.clone().unwrap_or_else(own);
         root.create_dir_all()?;
+        tidemark_host::close_folder(&root);
         claim_folder(&root, config.incarnation)?;
         for path in root.list_extensions(&[SCRATCH])? {
             if path.is_dir() {

@@ -150,6 +150,7 @@ impl BackupStore {
                 }
                 made => made.map_err(|error| refuse(&error.to_string()))?,
             }
+            tidemark_host::close_folder(folder.as_ref());
             let client = LocalFileSystem::new_with_prefix(folder);
             let client = client.map_err(|error| refuse(&error.to_string()))?;
             let mut store = Self::of(Arc::new(client.with_fsync(true)), Path::default());

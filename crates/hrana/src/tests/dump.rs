@@ -15,6 +15,14 @@ const WHOLE: &str = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE 
 
 /// A server whose spool holds `spool_bytes`.
 async fn start(node: Double, spool_bytes: usize) -> (Server, TempDir) {
+    start_with_tokens(node, spool_bytes, Vec::new()).await
+}
+
+async fn start_with_tokens(
+    node: Double,
+    spool_bytes: usize,
+    tokens: Vec<String>,
+) -> (Server, TempDir) {
     let directory = TempDir::new().unwrap();
     let config = SpoolConfig {
         budget: Budget::new(Sizes {
@@ -24,7 +32,10 @@ async fn start(node: Double, spool_bytes: usize) -> (Server, TempDir) {
         ..SpoolConfig::new(directory.path().join("spool"))
     };
     let spool = Spool::open(config).unwrap();
-    let change = |config: &mut GatewayConfig| config.spool = Some(spool);
+    let change = |config: &mut GatewayConfig| {
+        config.spool = Some(spool);
+        config.keyring.set_tokens(tokens);
+    };
     (Server::start_with(node, change).await, directory)
 }
 
@@ -117,12 +128,14 @@ async fn a_late_failure_breaks_the_connection_and_commits_nothing() {
 
 #[tokio::test]
 async fn over_http_1_0_a_late_failure_has_a_status_too() {
-    let (leader, _spool) = start(Double::leading(), 1100 << 10).await;
+    let tokens = || vec!["secret".to_owned()];
+    let (leader, _spool) = start_with_tokens(Double::leading(), 1100 << 10, tokens()).await;
     let behind = Double::following(&leader.base);
     behind.forward_all();
-    let (behind, _its_spool) = start(behind, 8 << 20).await;
+    let (behind, _its_spool) = start_with_tokens(behind, 8 << 20, tokens()).await;
     let text = Bytes::from("BEGIN;\n".repeat(200_000));
-    let request = "GET /db/shop/dump HTTP/1.0\r\nhost: localhost\r\n\r\n";
+    let request =
+        "GET /db/shop/dump HTTP/1.0\r\nhost: localhost\r\nauthorization: Bearer secret\r\n\r\n";
     for (server, status) in [(&leader, "HTTP/1.0 429"), (&behind, "HTTP/1.0 503")] {
         leader.node.script_exports([Reply::Answer(text.clone())]);
         let refused = server.exchange(request).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use tidemark_host::budget::{Budget, Holder, Reservation};
 use tidemark_host::{Address, Connecting, Connector, Io};
+use tidemark_protocol::steps_down_from_tls;
 use tokio::net::TcpStream;
 
 use super::{Certificate, Trust, refusal};
@@ -18,6 +19,7 @@ pub struct TlsConnector {
     trust: Trust,
     tls: tokio_rustls::TlsConnector,
     budget: Option<Arc<Budget>>,
+    given: Vec<String>,
 }
 
 impl TlsConnector {
@@ -32,6 +34,7 @@ impl TlsConnector {
             trust,
             tls,
             budget: None,
+            given: Vec::new(),
         }
     }
 
@@ -42,8 +45,24 @@ impl TlsConnector {
         Self { budget, ..self }
     }
 
+    /// Names the URLs that the node was given. If one has TLS, no other address is connected without it.
+    #[must_use]
+    pub fn given(self, urls: &[&String]) -> Self {
+        let addresses = urls
+            .iter()
+            .filter_map(|it| Address::of(&it.parse().ok()?).ok());
+        let given = addresses.map(|it| url_of(&it)).collect();
+        Self { given, ..self }
+    }
+
     fn open<'a>(&'a self, to: &'a Address, is_patient: bool) -> Connecting<'a> {
         Box::pin(async move {
+            if steps_down_from_tls(&self.given, &url_of(to)) {
+                return Err(io::Error::other(format!(
+                    "http://{to} has no TLS, and this node was given https://, so it sends nothing \
+                     there: give it that voter's https:// address with --via"
+                )));
+            }
             let stream = TcpStream::connect((to.host.as_str(), to.port)).await?;
             stream.set_nodelay(true)?;
             let stream = MonitoredStream::new(stream, is_patient)?;
@@ -62,6 +81,10 @@ impl TlsConnector {
             Ok(Box::new(stream) as Box<dyn Io>)
         })
     }
+}
+
+fn url_of(address: &Address) -> String {
+    format!("http{}://{address}", if address.tls { "s" } else { "" })
 }
 
 impl Connector for TlsConnector {

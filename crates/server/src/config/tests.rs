@@ -60,7 +60,34 @@ fn sample_file_names_every_setting_and_no_other() {
         .map(|(key, _)| key.to_owned())
         .collect();
     assert_eq!(keys, flags);
-    each_setting_parses(SAMPLE);
+    each_setting_parses(&SAMPLE.replace("\"...\"", "\"a-long-secret\""));
+}
+
+#[test]
+fn samples_have_no_secret_that_a_node_accepts() {
+    let kubernetes = include_str!("../../../../deploy/kubernetes/secret.yaml");
+    let mut count = 0;
+    for (sample, between) in [(SAMPLE, " = "), (kubernetes, ": ")] {
+        let lines = sample.lines().map(|it| it.trim_start_matches(['#', ' ']));
+        for (key, value) in lines.filter_map(|it| it.split_once(between)) {
+            if ["token", "cluster-secret", "replica-secret"].contains(&key) {
+                assert!(value.trim_matches('"').parse::<Secret>().is_err(), "{key}");
+                count += 1;
+            }
+        }
+    }
+    assert_eq!(count, 8);
+}
+
+#[test]
+fn a_voter_that_moves_to_tls_still_reaches_the_others_without_it() {
+    let given = |more: &[&str]| {
+        let line = [&["--advertise", "https://a:1"], more].concat();
+        let config = Config::load(None, flags(&line), Role::Primary).unwrap();
+        tidemark_protocol::steps_down_from_tls(&config.given_urls(), "http://b:1")
+    };
+    assert!(given(&[]));
+    assert!(!given(&["--plain-http", "all"]));
 }
 
 #[test]

@@ -93,7 +93,7 @@ async fn databases_are_named_by_path_header_and_host() {
             ("/db/shop/v2/pipeline", None),
             ("/db/shop//v3/pipeline", None),
             ("/v2/pipeline", Some(("x-namespace", "shop"))),
-            ("/v3/pipeline", Some(("host", "shop.example.org"))),
+            ("/v3/pipeline", Some(("host", "shop.localhost"))),
         ] {
             let headers = header.as_slice();
             let reply = post(node, path, headers, &body).await;

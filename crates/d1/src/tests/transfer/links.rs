@@ -16,10 +16,15 @@ async fn voter_that_knows_no_leader_does_not_say_that_a_link_is_bad() {
 
 #[tokio::test]
 async fn links_lead_to_the_host_that_the_client_used() {
-    let world = World::leading().await;
+    let tokens = |config: &mut GatewayConfig| config.keyring.set_tokens(vec!["secret".to_owned()]);
+    let world = World::with(Double::leading(), |_| {}, tokens).await;
     let init = json!({ "action": "init", "etag": etag(SQL.as_bytes()) }).to_string();
     let path = format!("{DATABASES}/shop/import");
-    let ask = || world.post(&path, init.clone());
+    let ask = || {
+        world
+            .post(&path, init.clone())
+            .header("authorization", "Bearer secret")
+    };
     let proxied = ask()
         .header("x-forwarded-host", "db.example.com:8443, inner")
         .header("x-forwarded-proto", "https")
