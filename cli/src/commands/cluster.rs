@@ -230,10 +230,7 @@ fn add(args: &NodesArgs, is_new_cell: bool) -> anyhow::Result<String> {
             folder.add(&site, &node, *valid)?;
         }
         folder.write_monitoring()?;
-        let advice = folder.backup.map(|_| {
-            "The new cell has no backup yet. In its voters' files, set `backup` to a prefix that no other cell uses.\n\n"
-        });
-        return Ok(advice.unwrap_or_default().to_owned() + &install_commands(dir, primary, replica));
+        return Ok(install_commands(dir, primary, replica));
     }
     for site in primary {
         let join = first.clone();

@@ -69,7 +69,7 @@ pub(super) struct Folder {
     /// The names for which all certificates are valid, besides each node's own.
     names: Vec<String>,
     /// The URL of the voters' backup.
-    pub(super) backup: Option<String>,
+    backup: Option<String>,
 }
 
 /// The configuration of one node.
@@ -254,9 +254,21 @@ impl Folder {
         let certificate = self.certificate(site, valid)?;
         private_file::create(&staging.path().join(CERTIFICATE), &certificate)?;
         let mut configuration = CONFIGURATION_COMMENT.to_owned() + &toml::to_string(node)?;
-        // A new cell gets no backup URL, because two cells cannot share a backup prefix.
-        let is_of_new_cell = matches!(node.peers, Peers::Voters { home: Some(_), .. });
-        if let Some(url) = backup.filter(|_| !is_of_new_cell) {
+        if let Some(url) = backup {
+            // Two cells cannot share a prefix, so a new one gets its first voter's id as a folder.
+            let url = match &node.peers {
+                Peers::Voters {
+                    home: Some(_),
+                    voter,
+                    ..
+                } => {
+                    let first = voter[0].split('=').next().unwrap_or_default();
+                    format!("{}/cell-{first}", url.trim_end_matches('/'))
+                }
+                Peers::Voters { .. } | Peers::Cell { .. } | Peers::Upstream { .. } => {
+                    url.to_owned()
+                }
+            };
             configuration += &toml::to_string(&BTreeMap::from([("backup", url)]))?;
         }
         private_file::create(&staging.path().join(CONFIGURATION), &configuration)?;
