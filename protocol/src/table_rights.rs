@@ -86,8 +86,8 @@ impl TableAction {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TableRule {
-    /// The names of the tables, or `None` for all.
-    #[serde(rename = "t")]
+    /// The names of the tables, or `None` for all. A rule without this member is invalid.
+    #[serde(rename = "t", deserialize_with = "Option::deserialize")]
     pub tables: Option<Vec<String>>,
     /// The actions.
     #[serde(rename = "a")]

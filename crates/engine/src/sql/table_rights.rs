@@ -25,6 +25,7 @@ use super::RunError;
 use super::authorizer::StatementFacts;
 use super::errors::own_error;
 use super::table_drops::{Step, texts};
+use super::vectors::{SHADOW, is_shadow};
 use crate::error::{FORBIDDEN, SqlError};
 use crate::ffi::{Code, Connection, OpenedTable, Prepared};
 use crate::sabotage;
@@ -46,8 +47,8 @@ const OWN_PREFIX: &str = "tidemark_";
 const DEFINITION: &CStr =
     c"SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
 const NAMES: &CStr = c"SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = ?1 AND name NOT GLOB 'sqlite_*'";
-const WITH_VECTOR_INDEX: &CStr =
-    c"SELECT tbl_name FROM sqlite_schema WHERE type = 'index' AND instr(lower(sql), ?1)";
+const ENDING_WITH: &CStr =
+    c"SELECT name FROM sqlite_schema WHERE type = 'table' AND lower(name) GLOB '*' || ?1";
 
 /// The actions that the hook must not see, each with its table.
 pub(super) type Watched = Vec<(String, TableAction)>;
@@ -156,11 +157,6 @@ impl TableCheck<'_> {
     /// Checks what the authorizer has seen. Returns the table that the statement alters or drops.
     fn check_actions<'p>(&self, prepared: &'p Prepared) -> Result<Option<&'p str>, Failure> {
         let (rights, facts, mut target) = (self.rights, prepared.facts(), None);
-        let either = |table, one, other| {
-            rights
-                .check(table, one)
-                .or_else(|refusal| rights.check(table, other).or(Err(refusal)))
-        };
         // Another token's statements may run such a definition, with that token's rights.
         let check_all_rows = |what| {
             TableAction::allowed_by(Right::Write.into())
@@ -177,8 +173,24 @@ impl TableCheck<'_> {
             rights.check_everywhere(SchemaUpdate, "a change of the whole database")?;
         }
         let mut is_first_write = !facts.schema;
-        for (code, first, second) in facts.actions.iter().flatten() {
+        let actions = facts.actions.as_deref().unwrap_or_default();
+        let drops_index = actions.iter().any(|it| it.0 == c::SQLITE_DROP_INDEX);
+        for (code, first, second) in actions {
             match *code {
+                c::SQLITE_CREATE_INDEX if facts.vectors.makes_index() => {
+                    rights.check(second, SchemaAdd)?;
+                    // The other actions are libSQL's. It takes over a table that has the name of
+                    // the index's, and updates the schema table only if it makes a new one.
+                    let shadow = format!("{first}{SHADOW}");
+                    let is_new = (actions.iter())
+                        .skip_while(|it| it.0 != c::SQLITE_CREATE_TABLE || it.1 != shadow)
+                        .any(|it| it.0 == c::SQLITE_UPDATE && it.1 == "sqlite_master");
+                    let mut needed = TableAction::ALL.into_iter().filter(|_| !is_new);
+                    needed.try_for_each(|it| rights.check(&shadow, it))?;
+                    break;
+                }
+                // libSQL drops the table of a vector index with that index, or with its table.
+                c::SQLITE_DROP_TABLE if is_shadow(first) && (drops_index || target.is_some()) => {}
                 c::SQLITE_CREATE_TABLE | c::SQLITE_CREATE_TEMP_TABLE
                     if !first.starts_with("sqlite_") =>
                 {
@@ -191,17 +203,17 @@ impl TableCheck<'_> {
                     check_all_rows("creating a view or a virtual table")?;
                 }
                 c::SQLITE_CREATE_TRIGGER | c::SQLITE_CREATE_TEMP_TRIGGER => {
-                    either(second, SchemaUpdate, SchemaAdd)?;
+                    rights.check(second, SchemaAdd)?;
                     check_all_rows("creating a trigger")?;
                 }
                 c::SQLITE_CREATE_INDEX | c::SQLITE_CREATE_TEMP_INDEX => {
-                    either(second, SchemaUpdate, SchemaAdd)?
+                    rights.check(second, SchemaAdd)?
                 }
                 c::SQLITE_DROP_INDEX
                 | c::SQLITE_DROP_TEMP_INDEX
                 | c::SQLITE_DROP_TRIGGER
                 | c::SQLITE_DROP_TEMP_TRIGGER => {
-                    either(second, SchemaUpdate, SchemaDelete)?;
+                    rights.check(second, SchemaDelete)?;
                 }
                 c::SQLITE_DROP_TABLE
                 | c::SQLITE_DROP_TEMP_TABLE
@@ -209,6 +221,9 @@ impl TableCheck<'_> {
                 | c::SQLITE_DROP_TEMP_VIEW
                 | c::SQLITE_DROP_VTABLE => {
                     rights.check(first, SchemaDelete)?;
+                    if ![c::SQLITE_DROP_VIEW, c::SQLITE_DROP_TEMP_VIEW].contains(code) {
+                        rights.check(first, DataDelete)?;
+                    }
                     target = target.or(Some(&**first));
                 }
                 c::SQLITE_ALTER_TABLE => {
@@ -314,9 +329,15 @@ impl TableCheck<'_> {
             Ok(())
         } else if table.has(OpenedTable::MODULE) && name == "vector_top_k" {
             // The name of its index is known only when it runs.
-            let indexed = texts(self.connection, WITH_VECTOR_INDEX, "libsql_vector_idx");
-            let indexed = indexed.map_err(|_| DataRead.refusal(name))?;
-            indexed.iter().try_for_each(|it| rights.check(it, DataRead))
+            let connection = self.connection;
+            let shadows = connection.internally(|| texts(connection, ENDING_WITH, SHADOW));
+            for shadow in shadows.map_err(|_| DataRead.refusal(name))? {
+                let owners = self.opened_by(&format!("SELECT 1 FROM main.{}", quoted(&shadow)));
+                let owners = owners.ok_or_else(|| DataRead.refusal(&shadow))?;
+                let mut indexed = owners.iter().filter(|it| it.name != shadow);
+                indexed.try_for_each(|it| rights.check(&it.name, DataRead))?;
+            }
+            Ok(())
         } else if table.has(OpenedTable::MODULE) || name.starts_with("sqlite_") {
             let is_harmless = HARMLESS_MODULES.contains(&&**name)
                 || pragma.is_some_and(|it| !READING_PRAGMAS.contains(&it));

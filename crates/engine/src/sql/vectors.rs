@@ -16,7 +16,7 @@ use crate::ffi::{Code, Connection, Step};
 use crate::sql::authorizer::{Action, Verdict};
 
 /// The suffix of a vector index's shadow table.
-const SHADOW: &str = "_shadow";
+pub(super) const SHADOW: &str = "_shadow";
 /// libSQL's metadata table, with the parameters of all vector indexes.
 const META: &str = "libsql_vector_meta_shadow";
 
@@ -141,7 +141,7 @@ impl VectorChanges {
 }
 
 /// Whether a table's name ends like that of a vector index's shadow table.
-fn is_shadow(table: &str) -> bool {
+pub(super) fn is_shadow(table: &str) -> bool {
     let at = table.len().checked_sub(SHADOW.len());
     at.and_then(|at| table.get(at..))
         .is_some_and(|end| end.eq_ignore_ascii_case(SHADOW))

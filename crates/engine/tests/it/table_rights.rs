@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidemark_engine::Options;
 use tidemark_protocol::table_rights::TableRule;
-use tidemark_protocol::{Rights, TableRights, Value};
+use tidemark_protocol::{Rights, TableAction, TableRights, Value};
 
 use crate::support::{Node, Random, Rows, soon, stamp, statement};
 
@@ -156,7 +156,9 @@ fn each_action_needs_its_own_right() {
         CREATE TABLE c (t REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (1);
         CREATE TABLE logged (v); CREATE TRIGGER log AFTER INSERT ON logged BEGIN INSERT INTO c VALUES (2); END;
         CREATE TABLE doc (id INTEGER PRIMARY KEY AUTOINCREMENT, v); CREATE VIRTUAL TABLE search USING fts5(v, content = doc);
-        CREATE TRIGGER indexed AFTER INSERT ON doc BEGIN INSERT INTO search (rowid, v) VALUES (new.id, new.v); END";
+        CREATE TRIGGER indexed AFTER INSERT ON doc BEGIN INSERT INTO search (rowid, v) VALUES (new.id, new.v); END;
+        CREATE INDEX by_parent ON c (t); CREATE VIEW shown AS SELECT 1; CREATE TABLE bare (e F32_BLOB(2));
+        CREATE TABLE notes (e F32_BLOB(2)); CREATE INDEX near ON notes (libsql_vector_idx(e))";
     // Each case has a statement, and all the rights that it needs. It must fail without any one of them.
     #[rustfmt::skip]
     let cases = [
@@ -173,7 +175,16 @@ fn each_action_needs_its_own_right() {
         ("CREATE TABLE n (a REFERENCES 't', b UNIQUE REFERENCES n (b))", "n.schema_add t.data_read"),
         ("ALTER TABLE c ADD a", "c.schema_update c.data_read"),
         ("ALTER TABLE c RENAME TO n", "c.schema_update c.data_read n.schema_update n.data_read"),
-        ("DROP TABLE c", "c.schema_delete"),
+        ("DROP TABLE c", "c.schema_delete c.data_delete"),
+        ("DROP TABLE search", "search.schema_delete search.data_delete"),
+        ("DROP VIEW shown", "shown.schema_delete"),
+        ("CREATE INDEX i ON c (t)", "c.schema_add c.data_read"),
+        ("DROP INDEX by_parent", "c.schema_delete"),
+        ("DROP TRIGGER log", "logged.schema_delete"),
+        ("CREATE INDEX i ON bare (libsql_vector_idx(e))", "bare.schema_add bare.data_read"),
+        ("SELECT * FROM vector_top_k('near', vector32('[1, 2]'), 1)", "notes.data_read"),
+        ("DROP INDEX near", "notes.schema_delete"),
+        ("DROP TABLE notes", "notes.schema_delete notes.data_delete"),
     ];
     for (sql, needed) in cases {
         let needed = Vec::from_iter(needed.split(' ').filter_map(|it| it.split_once('.')));
@@ -195,6 +206,117 @@ fn each_action_needs_its_own_right() {
             assert_eq!(node.owner.position(), before, "{sql}");
         }
     }
+}
+
+/// Returns all actions on these tables, which are the members of a JSON list.
+fn all_on(tables: &str) -> Arc<TableRights> {
+    let actions = serde_json::json!(TableAction::ALL);
+    rights(&format!(r#"[{{"t":[{tables}],"a":{actions}}}]"#))
+}
+
+#[test]
+fn altering_a_table_does_not_cover_its_indexes_and_triggers() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t (v); CREATE INDEX i ON t (v); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END");
+    let tables = rights(
+        r#"[{"t":null,"a":["data_read","data_add","data_update","data_delete","schema_update"]}]"#,
+    );
+    for (sql, lacking) in [
+        ("CREATE INDEX j ON t (v)", "schema_add"),
+        (
+            "CREATE TRIGGER h AFTER DELETE ON t BEGIN SELECT 1; END",
+            "schema_add",
+        ),
+        ("DROP INDEX i", "schema_delete"),
+        ("DROP TRIGGER g", "schema_delete"),
+    ] {
+        let refusal = run(&mut node, &tables, sql).map(drop).unwrap_err();
+        assert!(refusal.contains(lacking), "{sql}: {refusal}");
+    }
+}
+
+#[test]
+fn a_rule_that_leaves_out_its_tables_is_invalid() {
+    assert!(serde_json::from_str::<TableRule>(r#"{"a":["data_read"]}"#).is_err());
+    assert!(!rights(r#"[{"t":[],"a":["data_read"]}]"#).allows("t", TableAction::DataRead));
+}
+
+#[test]
+fn a_table_that_is_only_named_like_a_shadow_table_stays_closed() {
+    const SCHEMA: &str = "CREATE TABLE carts (n, e F32_BLOB(2));
+        CREATE VIRTUAL TABLE search USING fts5(v, content = '', columnsize = 0)";
+    let tables = all_on(r#""carts","search","device""#);
+    for (closed, sql, runs) in [
+        ("device_shadow", "CREATE INDEX device ON carts (n)", true),
+        ("Device_SHADOW", "CREATE INDEX DEVICE ON carts (n)", true),
+        (
+            "device_shadow",
+            "CREATE INDEX device ON carts (libsql_vector_idx(e))",
+            false,
+        ),
+        (
+            "Device_SHADOW",
+            "CREATE INDEX device ON carts (libsql_vector_idx(e))",
+            false,
+        ),
+        (
+            "device_content",
+            "ALTER TABLE search RENAME TO device",
+            true,
+        ),
+        (
+            "device_docsize",
+            "ALTER TABLE search RENAME TO device",
+            true,
+        ),
+        ("device_node", "CREATE TABLE device (n)", true),
+    ] {
+        let mut node = Node::new();
+        node.commit(&format!(
+            "{SCHEMA}; CREATE TABLE {closed} (index_key INTEGER PRIMARY KEY, data)"
+        ));
+        let ran = run(&mut node, &tables, sql).map(drop);
+        assert_eq!(ran.is_ok(), runs, "{sql}: {ran:?}");
+        for verb in ["SELECT * FROM", "DELETE FROM", "DROP TABLE"] {
+            let ran = run(&mut node, &tables, &format!("{verb} {closed}")).map(drop);
+            assert!(ran.is_err(), "{verb} {closed} runs after {sql}");
+        }
+    }
+}
+
+#[test]
+fn a_tables_token_manages_and_searches_its_vector_index_among_many_tables() {
+    const INDEX: &str = "CREATE INDEX near ON notes (libsql_vector_idx(e))";
+    const SEARCH: &str = "SELECT id FROM vector_top_k('near', vector32('[1, 2]'), 1)";
+    let (mut node, tables) = (Node::new(), all_on(r#""notes""#));
+    for hundred in 0..10 {
+        let creations = (0..100).map(|it| format!("CREATE TABLE t{hundred}_{it} (v);"));
+        node.commit(&String::from_iter(creations));
+    }
+    node.commit(
+        "CREATE TABLE notes (id INTEGER PRIMARY KEY, e F32_BLOB(2)); INSERT INTO notes VALUES (7, vector32('[1, 2]'));
+        CREATE TABLE device_shadow (v); CREATE INDEX no_libsql_vector_idx ON t0_0 (v)",
+    );
+    for sql in [INDEX, "DROP INDEX near", INDEX] {
+        run(&mut node, &tables, sql).unwrap();
+    }
+    assert_eq!(run(&mut node, &tables, SEARCH).unwrap().integer(), 7);
+    run(&mut node, &tables, "DROP TABLE notes").unwrap();
+    let left = node.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB 'near*'");
+    assert_eq!(left.1.integer(), 0);
+}
+
+/// libSQL would run the rest of such a name as SQL, before any table's rights are checked.
+#[test]
+fn the_name_of_a_vector_index_is_a_plain_word() {
+    let (mut node, tables) = (Node::new(), all_on(r#""notes""#));
+    node.commit("CREATE TABLE notes (e F32_BLOB(2))");
+    let sql = r#"CREATE INDEX "a b" ON notes (libsql_vector_idx(e))"#;
+    let limited = run(&mut node, &tables, sql).map(drop).unwrap_err();
+    for refusal in [limited, node.refused(sql)] {
+        assert!(refusal.contains("cannot quote the name"), "{refusal}");
+    }
+    run(&mut node, &tables, r#"CREATE INDEX "a b" ON notes (e)"#).unwrap();
 }
 
 #[test]

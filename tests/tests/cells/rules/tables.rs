@@ -86,6 +86,11 @@ async fn no_cache_file_or_remembered_answer_shows_a_closed_table() {
         }
     }
 
+    let advice = "POST /tidemark/v1/databases/d0/suggest-index";
+    let both = json!({ "sql": "SELECT * FROM parent; SELECT * FROM t WHERE v = 1" });
+    let refused = ask(&closed, advice, both).await;
+    assert_eq!(refused.status, 403, "{}", refused.text);
+
     let rules = json!({ "fine_grained_permissions": [{ "t": ["parent"], "a": ["data_read"] }] });
     let line = "POST /v1/organizations/any/databases/d0/auth/tokens";
     let minted = site.ok(line, rules).await;

@@ -28,6 +28,8 @@ pub(crate) struct Guards {
     pending_fts5_call: Option<&'static str>,
     /// The statement makes an index of a temporary table.
     indexes_temporary: bool,
+    /// The statement makes an index whose name needs quotes.
+    index_needs_quotes: bool,
 }
 
 impl Guards {
@@ -43,7 +45,16 @@ impl Guards {
             return Err(Refusal::Table(function));
         }
         self.indexes_temporary |= action.code == c::SQLITE_CREATE_TEMP_INDEX;
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "_$".contains(it) || !it.is_ascii();
+        self.index_needs_quotes |= action.code == c::SQLITE_CREATE_INDEX
+            && !action.first.is_some_and(|it| it.chars().all(is_plain));
         match action.code {
+            // libSQL puts that name into statements of its own, without quotes, and runs them at once.
+            c::SQLITE_FUNCTION
+                if self.index_needs_quotes && action.second == Some(VECTOR_INDEX) =>
+            {
+                return Err(Refusal::VectorIndexName);
+            }
             c::SQLITE_FUNCTION if self.indexes_temporary && action.second == Some(VECTOR_INDEX) => {
                 return Err(Refusal::TemporaryVectors);
             }

@@ -25,6 +25,8 @@ pub(crate) enum Refusal {
     Attach,
     /// The statement creates a vector index on a temporary table.
     TemporaryVectors,
+    /// The statement creates a vector index whose name needs quotes.
+    VectorIndexName,
     /// The statement calls this function, which is not on the list of permitted ones.
     Function(String),
     /// The statement makes a virtual table of a module that is refused or unknown.
@@ -76,6 +78,9 @@ impl Refusal {
                 .to_owned(),
             Self::TemporaryVectors => "not authorized: a vector index of a temporary table is refused, because the node \
                  cannot check its blocks; use an ordinary table, and drop it afterwards"
+                .to_owned(),
+            Self::VectorIndexName => "not authorized: libSQL cannot quote the name of a vector index; use only letters, \
+                 digits and underscores"
                 .to_owned(),
             Self::Function(name) => format!(
                 "not authorized to use function: {name}, because {}",

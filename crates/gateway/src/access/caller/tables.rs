@@ -155,15 +155,11 @@ impl Caller<'_> {
             };
             return Ok(Some(OpenTables { rights, present }));
         } else if let (Operation::SuggestIndexes(_, sql), Some(_)) = (&*operation, &readable) {
-            // The advice comes from the statistics of the statement's tables.
-            let first = statements(sql).next().unwrap_or_default();
-            self.query(
-                database,
-                &format!("EXPLAIN QUERY PLAN {first}"),
-                None,
-                deadline,
-            )
-            .await?;
+            // The advice comes from the statistics of the statements' tables.
+            for statement in Vec::from_iter(statements(sql)) {
+                let plan = format!("EXPLAIN QUERY PLAN {statement}");
+                self.query(database, &plan, None, deadline).await?;
+            }
         } else if let (Exposes::PastRows(what) | Exposes::Pages(what), Some(tables)) =
             (exposes, tables)
         {
