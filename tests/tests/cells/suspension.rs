@@ -208,7 +208,7 @@ async fn a_crash_before_the_settings_are_stored_shows_no_later_write() {
         let token = service.key.sign(&claims);
         assert_eq!(read(replica, &token).await.unwrap().status, 200);
         let line = if is_revoked {
-            "token revoke lost"
+            "token revoke --jti lost"
         } else {
             "db edit t-1 --access none"
         };

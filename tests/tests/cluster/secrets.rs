@@ -315,23 +315,31 @@ async fn revocation_records_no_secret_and_claims_no_more_than_it_knows() {
     node.start();
     node.ready().await;
     let access = format!("--url {} --token {HEX}", node.url());
-    let revoke = async |text: &str| run(&format!("token revoke {{}} {access}"), text, "", "").await;
+    let revoke = async |flag: &str, text: &str| {
+        run(&format!("token revoke {flag}{{}} {access}"), text, "", "").await
+    };
 
     for (secret, advice) in [(HEX, "token file"), (TOKEN, "cluster secret")] {
         for before in ["", "Bearer ", "TOKEN=", "\""] {
-            let said = revoke(&format!("{before}{secret}")).await;
+            let said = revoke("", &format!("{before}{secret}")).await;
+            assert!(
+                said.contains("nothing is revoked") && !reveals(&said, secret),
+                "{said}"
+            );
+            let said = revoke("--jti ", &format!("{before}{secret}")).await;
             assert!(said.contains("cannot be revoked"), "{said}");
             assert!(said.contains(advice) && !reveals(&said, secret), "{said}");
         }
     }
-    for (id, is_unusual) in [(IDENTIFIER, false), ("alice.jwt", true)] {
-        let said = revoke(id).await;
+    for (flag, id) in [("", IDENTIFIER), ("--jti ", "alice.jwt")] {
+        let said = revoke(flag, id).await;
         assert!(said.starts_with("tokens with this identifier"), "{said}");
-        assert_eq!(said.contains("warning"), is_unusual, "{said}");
     }
+    let said = revoke("", "contractor").await;
+    assert!(said.contains("nothing is revoked"), "{said}");
     let list = run(&format!("token list {access}"), "", "", "").await;
     assert!(
-        list.contains(IDENTIFIER) && list.contains("alice.jwt"),
+        list.contains(IDENTIFIER) && list.contains("alice.jwt") && !list.contains("contractor"),
         "{list}"
     );
     let recorded = list + &node.log();

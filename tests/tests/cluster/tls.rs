@@ -142,7 +142,7 @@ async fn commands_speak_tls_and_nobody_is_served_without() {
     for words in [
         &["login", &gone, &url, "--tls-ca", &roots][..],
         &["health", "--url", &url],
-        &["token", "revoke", "0123"],
+        &["token", "revoke", "--jti", "0123"],
     ] {
         let mut command = Command::new(node_program());
         command.env(

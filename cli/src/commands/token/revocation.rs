@@ -20,9 +20,13 @@ const IDENTIFIER_LENGTH: usize = 32;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RevokeArgs {
-    /// The token itself, or its identifier, which `tidemark token create` and the log tell
-    #[arg(value_name = "TOKEN")]
-    revoked: String,
+    /// The whole token, or the identifier that `tidemark token create` and the log tell. A token's name is neither
+    #[arg(value_name = "TOKEN", required_unless_present = "jti")]
+    revoked: Option<String>,
+
+    /// The identifier of another issuer's token, in whatever form. Nobody can check that a token has it
+    #[arg(long, value_name = "ID", conflicts_with = "revoked")]
+    jti: Option<String>,
 
     #[command(flatten)]
     node: NodeArgs,
@@ -59,21 +63,14 @@ impl NodeArgs {
 
 /// Revokes a token on all nodes. Returns the text to print.
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
-    let token = parse_revoked_token(&args.revoked)?;
+    let text = args.revoked.as_deref().unwrap_or_default().trim();
+    let token = (args.jti.as_deref()).map_or_else(|| parse_revoked_token(text), by_identifier)?;
     let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
     let RevokedToken { id, .. } = args.node.send(revoke).await?;
-    if id != args.revoked.trim() {
+    if args.jti.is_none() && id != text {
         return Ok(format!("token {id} is revoked\n"));
     }
-    // Nodes do not store the valid tokens, so nobody knows whether one has this identifier. The text may be a part of a secret.
-    let is_digit = |it: u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
-    if id.len() != IDENTIFIER_LENGTH || !id.bytes().all(is_digit) {
-        note!(
-            "warning: this does not look like an identifier that `tidemark token create` makes, which has {IDENTIFIER_LENGTH} \
-             hexadecimal digits. If it is a part of a token, or the name of a file or a holder, the token is still valid: give the \
-             whole token, or its claim jti. The text is now in the nodes' logs, so change it if it is a secret"
-        );
-    }
+    // Nodes do not store the valid tokens, so nobody knows whether one has this identifier.
     Ok("tokens with this identifier are now refused\n".to_owned())
 }
 
@@ -94,19 +91,31 @@ pub(super) async fn list(args: &NodeArgs) -> anyhow::Result<String> {
     Ok(render_table(table) + "\n")
 }
 
-/// Returns the revocation of a token that is given whole or by its identifier.
+fn by_identifier(id: &str) -> anyhow::Result<RevokedToken> {
+    // It would be recorded and printed as an identifier, and the token would stay valid.
+    ensure!(
+        !TOKEN_STARTS.iter().any(|start| id.contains(start)),
+        "this is a signed token or a part of one, and no identifier: give the whole token, without --jti"
+    );
+    Ok(RevokedToken {
+        id: id.to_owned(),
+        expires: None,
+    })
+}
+
+/// Returns the revocation of a token that is given whole, or by an identifier of `token create`.
 fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
-    let parts: Vec<_> = text.trim().split('.').collect();
-    let [_, claims, _] = parts[..] else {
-        // A part of a token would be recorded and printed as an identifier, and the token would stay valid.
+    let parts: Vec<_> = text.split('.').collect();
+    let [header, claims, _] = parts[..] else {
+        // The text may be a secret, so the error does not repeat it.
+        let is_digit = |it: u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
         ensure!(
-            !TOKEN_STARTS.iter().any(|start| text.contains(start)),
-            "this is only a part of a signed token: give all of it, or its identifier"
+            text.len() == IDENTIFIER_LENGTH && text.bytes().all(is_digit),
+            "nothing is revoked, because this is neither a whole signed token nor an identifier of {IDENTIFIER_LENGTH} hexadecimal \
+             digits. Nodes do not know tokens by their names, and a plain token ends when it leaves their token files. For another \
+             issuer's identifier, use --jti"
         );
-        return Ok(RevokedToken {
-            id: text.trim().to_owned(),
-            expires: None,
-        });
+        return by_identifier(text);
     };
     let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok();
     let claims = claims.and_then(|claims| {
@@ -116,6 +125,12 @@ fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
         serde_json::from_value::<Claims>(claims.into()).ok()
     });
     let claims = claims.context("this has the form of a signed token, but cannot be read")?;
+    let header = BASE64_URL_SAFE_NO_PAD.decode(header).unwrap_or_default();
+    let header: serde_json::Value = serde_json::from_slice(&header).unwrap_or_default();
+    ensure!(
+        header["alg"] == "EdDSA" || header["alg"] == "Ed25519",
+        "nothing is revoked, because nodes revoke only tokens with an Ed25519 signature. That of an app's user ends when it expires"
+    );
     let Some(id) = claims.jti else {
         bail!("the token has no identifier (jti): to revoke it, change the key that signed it");
     };
@@ -143,7 +158,16 @@ mod tests {
             id: "0123".to_owned(),
             expires,
         };
-        assert_eq!(parse_revoked_token("0123\n").unwrap(), known(None));
+        assert_eq!(by_identifier("0123").unwrap(), known(None));
+        assert!(by_identifier(&key.sign(&claims)).is_err());
+        assert!(parse_revoked_token(&"0a".repeat(16)).is_ok());
+        for unknown in ["", "0123", "contractor", "alice.jwt", &"0A".repeat(16)] {
+            assert!(parse_revoked_token(unknown).is_err(), "{unknown}");
+        }
+        let [header, body] =
+            [r#"{"alg":"RS256"}"#, r#"{"jti":"0123"}"#].map(|it| BASE64_URL_SAFE_NO_PAD.encode(it));
+        let of_user = parse_revoked_token(&format!("{header}.{body}.c2ln")).unwrap_err();
+        assert!(of_user.to_string().contains("Ed25519"), "{of_user}");
         assert_eq!(
             parse_revoked_token(&key.sign(&claims)).unwrap(),
             known(Some(7))
