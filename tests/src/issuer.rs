@@ -16,7 +16,9 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// The header of the token that allows everything.
+    /// The token that allows everything.
+    pub const OWNER_TOKEN: &str = "token-of-the-owner";
+    /// The header with that token.
     pub const OWNER: (&str, &str) = ("authorization", "Bearer token-of-the-owner");
     /// The settings of an app whose users reach no limit, however slow the machine is.
     pub const NO_LIMITS: &str = "limits = { calls-per-second = 1000000, concurrent-calls = 1000, core = 1000, sql-time = '30s' }";
@@ -36,6 +38,11 @@ impl Issuer {
         issuer
     }
 
+    /// Returns an issuer with one app. Nodes with its flags can suspend databases.
+    pub fn of_one_app() -> Self {
+        Self::new(&[("one", "database = 'of-the-app'")])
+    }
+
     /// Replaces the file of apps.
     pub fn write_apps(&self, apps: &[(&str, &str)]) {
         let table = |(name, rest): &(&str, &str)| {
@@ -52,7 +59,7 @@ impl Issuer {
         let file = self.folder.path().join("apps.toml");
         [
             format!("--apps-file={}", file.display()),
-            "--token=token-of-the-owner".to_owned(),
+            format!("--token={}", Self::OWNER_TOKEN),
         ]
     }
 

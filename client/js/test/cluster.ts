@@ -6,6 +6,8 @@ export const PRIMARY = given("TIDEMARK_PRIMARY");
 export const REPLICA = given("TIDEMARK_REPLICA");
 /** No runtime trusts the certificate of this node. */
 export const UNTRUSTED = given("TIDEMARK_UNTRUSTED");
+/** This node can suspend databases, because it has tokens. */
+export const GUARDED = { url: given("TIDEMARK_GUARDED"), token: given("TIDEMARK_GUARDED_TOKEN") };
 
 function given(name: string): string {
   const value = process.env[name];

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidemark_tests::Cells;
+use tidemark_tests::{Cells, Issuer};
 
 use crate::node_program;
 use crate::project::Project;
@@ -141,36 +141,44 @@ async fn each_database_is_taken_over_as_far_as_its_own_table_shows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_change_for_a_pattern_and_protection_follows_a_move() {
-    let cells = Cells::with_flags(
+    let issuer = Issuer::of_one_app();
+    let ([apps, token], owner) = (issuer.flags(), ["--token", Issuer::OWNER_TOKEN]);
+    let mut cells = Cells::with_flags(
         node_program(),
         &[("ENAM", 1), ("WEUR", 1)],
-        &["--database-size", "64KiB"],
+        &["--database-size", "64KiB", &apps, &token],
     )
     .await;
+    cells
+        .nodes_mut()
+        .for_each(|node| node.require_token(Issuer::OWNER_TOKEN));
     let (api, project) = (cells.api(0).await, Project::new(&cells.voters[0][0]));
     for (name, cell) in [("t-1", 0), ("t-2", 1), ("t-3", 1)] {
         cells.create(name, cell).await;
     }
     let edit = "db edit t-* --except t-3 --size-limit 1MiB --delete-protection true --access read";
-    assert_eq!(project.ok(edit, &[]).await.out, "2 databases: 2 edited\n");
+    assert_eq!(
+        project.ok(edit, &owner).await.out,
+        "2 databases: 2 edited\n"
+    );
     let fill = "CREATE TABLE filler AS SELECT zeroblob(55000)";
     api.query("t-3", fill).ok().await;
-    let listed = project.ok("db list", &[]).await.out;
+    let listed = project.ok("db list", &owner).await.out;
     assert_eq!(listed.matches("read only").count(), 2, "{listed}");
     assert!(listed.contains("of 64.00 KiB, near the limit"), "{listed}");
 
     cells.move_to("t-1", 1).await;
-    project.ok("db branch t-2 twig", &[]).await;
+    project.ok("db branch t-2 twig", &owner).await;
     for line in ["db delete t-1", "db erase t-2 --with-branches"] {
-        let refused = project.fails(line, &[]).await;
+        let refused = project.fails(line, &owner).await;
         assert!(refused.err.contains("delete protection"), "{refused:?}");
     }
-    project.ok("db info twig", &[]).await;
+    project.ok("db info twig", &owner).await;
     project
-        .ok("db edit t-1 --delete-protection false", &[])
+        .ok("db edit t-1 --delete-protection false", &owner)
         .await;
-    project.ok("db delete t-1", &[]).await;
-    let living = project.ok("db undelete t-2", &[]).await;
+    project.ok("db delete t-1", &owner).await;
+    let living = project.ok("db undelete t-2", &owner).await;
     assert!(living.out.contains("is not deleted"), "{living:?}");
 }
 

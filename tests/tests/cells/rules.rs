@@ -7,6 +7,7 @@
 
 mod column;
 mod nodes;
+mod restrictions;
 mod site;
 mod tables;
 
@@ -32,6 +33,7 @@ enum Rule {
     Tables,
     ReadOnly,
     Suspension,
+    DoubleQuotes,
     SizeLimit,
     DeleteProtection,
     DropProtection,
@@ -67,6 +69,7 @@ impl Rule {
             Self::Tables => None,
             Self::Suspension if needs == "any" => Some("it shows no content"),
             Self::Suspension => column.exception("suspension"),
+            Self::DoubleQuotes => unless(&[Sql, Query], "it runs no SQL of the client"),
             Self::SizeLimit if kind == Restore => {
                 Some("a restore may pass the limit, and `revert.rs` tries a revert")
             }
@@ -133,6 +136,14 @@ impl Rule {
                     "INSERT INTO t "
                 };
                 format!("{insert}{large} FROM t")
+            }
+            (Self::DoubleQuotes, _) => {
+                let sql = r#"SELECT "no_such_column" FROM t"#;
+                // A body has the SQL in a JSON string.
+                match column.body.contains("{sql}") {
+                    true => sql.replace('"', r#"\""#),
+                    false => sql.to_owned(),
+                }
             }
             (_, Kind::Query) => READ.to_owned(),
             (Self::SizeLimit, _) => "INSERT INTO t VALUES (zeroblob(400000))".to_owned(),
@@ -352,6 +363,19 @@ async fn suspension() {
             .ok("PATCH ~/{database}", json!({ "access": "none" }))
             .await;
         is_refused(subject, &["suspended"], subject.send(&[])).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_quotes() {
+    row(Rule::DoubleQuotes, async |subject| {
+        // Only the log tells an app's user why.
+        let reason = match subject.column.needs {
+            "user" => "The statement failed",
+            _ => "should this be a string literal",
+        };
+        is_refused(subject, &[reason], subject.send(&[])).await
     })
     .await;
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tidemark_deploy::Link;
 use tidemark_skip::skipped;
-use tidemark_tests::{Cell, Cells, Cluster, Layout, Node, Place};
+use tidemark_tests::{Cell, Cells, Cluster, Issuer, Layout, Node, Place};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -253,8 +253,11 @@ async fn console_guards_against_slips_and_offers_a_reader_no_writes() {
 /// The filters must find suspended and full databases without opening the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_are_searched_checked_suspended_and_limited() {
-    let cluster = Cluster::start(node_program(), &[]).await;
-    if let Some(script) = Script::start("all", &cluster.primary.url()).await {
+    let issuer = Issuer::of_one_app();
+    let [apps, token] = issuer.flags();
+    let cluster = Cluster::with_flags(node_program(), &[], &[&apps, &token]).await;
+    let owner = [Issuer::OWNER_TOKEN.as_ref()];
+    if let Some(script) = Script::start_with("all", &cluster.primary.url(), &owner).await {
         script.ends().await;
     }
 }

@@ -1,10 +1,14 @@
-// node test/all.mjs URL PROGRAM: the page of databases, and the rest of the console beside many databases.
+// node test/all.mjs URL PROGRAM OWNER: the page of databases, and the rest of the console beside many databases.
 
 import assert from "node:assert/strict";
 import { press, text, visit } from "./browser.mjs";
 import { confirm, elsewhere, reads, shows } from "./steps.mjs";
 
-const [url, program] = process.argv.slice(2);
+const [url, program, owner] = process.argv.slice(2);
+// Only a node with tokens suspends databases, so this script's own requests need one too.
+const plainFetch = fetch;
+globalThis.fetch = (path, request) =>
+  plainFetch(path, { ...request, headers: { ...request?.headers, authorization: `Bearer ${owner}` } });
 const TENANTS = 210;
 const MARKUP = "0002_<img src=x>.sql";
 const LEDGER = "CREATE TABLE d1_migrations (id INTEGER PRIMARY KEY, name TEXT UNIQUE)";
@@ -33,11 +37,13 @@ await change("PATCH", "/tenant-99", { access: "read" });
 
 /** The UUIDs of the databases that the page has described. */
 const described = new Set();
-const prepare = (page) =>
+const prepare = (page) => {
   page.on("request", (request) => {
     const [, uuid] = /\/d1\/database\/([\da-f-]{36})$/.exec(request.url()) ?? [];
     if (uuid) described.add(uuid);
   });
+  return page.addInitScript((it) => sessionStorage.setItem("tidemark-token", it), owner);
+};
 
 await visit(url, { program, prepare, hash: "#/all?sort=name" }, async (page) => {
   const namesAre = (...names) => reads(page, "#all-rows a", names.join("\n"));

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::Value;
-use tidemark_tests::{Authority, Cluster, Node, Place, program, wait};
+use tidemark_tests::{Authority, Cluster, Issuer, Node, Place, program, wait};
 
 use super::worker::{WORKERD, Worker};
 use crate::npm_project::{NpmProject, copy, sources};
@@ -112,6 +112,9 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
     };
     let place = Place::at("APAC", Duration::from_millis(20));
     let cluster = Cluster::start(node_program(), &[place]).await;
+    let issuer = Issuer::of_one_app();
+    let [apps, token] = issuer.flags();
+    let guarded = Cluster::with_flags(node_program(), &[], &[&apps, &token]).await;
     let files = tempfile::tempdir().expect("a directory");
     let authority = Authority::found(files.path());
     let mut untrusted = Node::new(
@@ -128,6 +131,8 @@ async fn the_javascript_package_is_a_d1_database_for_programs_and_drivers() {
         command
             .current_dir(home.path())
             .env("TIDEMARK_UNTRUSTED", untrusted.url())
+            .env("TIDEMARK_GUARDED", guarded.primary.url())
+            .env("TIDEMARK_GUARDED_TOKEN", Issuer::OWNER_TOKEN)
             .env("TIDEMARK_PRIMARY", cluster.primary.url())
             .env("TIDEMARK_REPLICA", cluster.replicas[0].url());
         let ran = program::run(command, STEP_WAIT).await;

@@ -115,7 +115,7 @@ async fn copies_inherit_reads_and_empty_databases_get_the_default() {
         ("db create e --template a --reads session", "e", None),
         ("db branch a f", "f", Some("fresh")),
         ("db branch b g", "g", None),
-        ("db edit a --access read", "a", Some("fresh")),
+        ("db edit a --size-limit 1GiB", "a", Some("fresh")),
         ("db edit a --reads session", "a", None),
     ] {
         run(node, line).await;

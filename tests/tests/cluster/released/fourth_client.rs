@@ -13,14 +13,16 @@ use tidemark_client::{
     Load, LoadOrder, LoadReport, MatchedDatabase, Meta, MoveReport, MoveState, NamedDatabase,
     NewDatabase, NodeClient, Outcome, Past, Remains, Since, Usage, UsageOfDay,
 };
-use tidemark_tests::{Cells, wait};
+use tidemark_tests::{Cells, Issuer, wait};
 
 use crate::node_program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_written_for_the_fourth_release_of_the_client_runs() -> anyhow::Result<()> {
-    let cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
-    let builder = || Client::builder(cells.voters[0][0].url());
+    let (issuer, regions) = (Issuer::of_one_app(), [("ENAM", 1), ("WEUR", 1)]);
+    let [apps, token] = issuer.flags();
+    let cells = Cells::with_flags(node_program(), &regions, &[&apps, &token]).await;
+    let builder = || Client::builder(cells.voters[0][0].url()).token(Issuer::OWNER_TOKEN);
     let (client, node) = (builder().build()?, builder().build_for_node(wait::SOON)?);
     tenant(&client).await?;
     history(&client).await?;
