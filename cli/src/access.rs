@@ -349,7 +349,7 @@ pub(crate) fn explain(node: &NodeClient, error: NodeError) -> anyhow::Error {
 }
 
 /// Hints for errors that can only be recognized by their text: those of the TLS library and of earlier versions.
-const HINTS: [(&str, &str); 3] = [
+const HINTS: [(&str, &str); 2] = [
     (
         "invalid peer certificate: UnknownIssuer",
         "name the cluster's authority: --tls-ca FILE or TIDEMARK_TLS_CA; `tidemark login` saves it",
@@ -357,10 +357,6 @@ const HINTS: [(&str, &str); 3] = [
     (
         failure_texts::UNKNOWN_ROUTE,
         "either the URL has a wrong path, or the node or its leader runs an earlier version that lacks this command",
-    ),
-    (
-        failure_texts::UNKNOWN_TIME_FORMAT,
-        "the node or its leader runs an earlier version: give a date and a time, or a whole bookmark",
     ),
 ];
 
@@ -459,10 +455,6 @@ mod tests {
                 "--tls-ca",
             ),
             ("No route for that URI (code 7000)", "earlier version"),
-            (
-                "timestamp => '1.1' is neither RFC 3339 with its offset nor a number",
-                "whole bookmark",
-            ),
         ] {
             assert!(advice(cause).unwrap().contains(words), "{cause}");
         }

@@ -3,7 +3,7 @@
 //! | part | release | reason |
 //! |---|---|---|
 //! | [`fill`] | the second 0.1.0 | It listed a large branch before copying its pages, and may have left it empty. |
-//! | [`origins`] | the second 0.1.0 | Its leaders ask the members to retain a branch's source state. `fill` uses the route too. |
+//! | [`origins`] | 0.5.0 | Its leaders ask which member has the source state of such a branch. |
 //!
 //! `catalogue/pending_branch.rs` must be removed with `fill`. It is separate because every request uses it.
 

@@ -238,6 +238,12 @@ impl Cell {
         cell_command(&self.program, &["remove", &Self::voter_id(at)], &urls).await
     }
 
+    /// Runs `tidemark voters transfer`, to make the voter at this index lead.
+    pub async fn transfer(&self, at: usize) -> Output {
+        let urls = [self.voters[at].url()];
+        cell_command(&self.program, &["transfer", &Self::voter_id(at)], &urls).await
+    }
+
     /// Marks voter `at` as removed, and kills its process if it still runs.
     pub fn mark_removed(&mut self, at: usize) {
         self.voters[at].kill();

@@ -292,7 +292,7 @@ impl Databases {
             }
             Err(error) if error.kind() == Some(FailureKind::NoDatabase) => {
                 bail!(
-                    "the leader finds no deleted database {database}: see `tidemark db list --deleted`. Without a history it finds none, and an earlier version finds it only by its UUID"
+                    "the leader finds no deleted database {database}: see `tidemark db list --deleted`. Without a history it finds none"
                 )
             }
             made => made?,

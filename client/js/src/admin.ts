@@ -24,8 +24,6 @@ export type { ConnectionOptions };
 const D1_DATABASES = "/client/v4/accounts/tidemark/d1/database";
 const DATABASES = "/tidemark/v1/databases";
 const ERASURES = "/tidemark/v1/erasures";
-/** A node answers with this text if it does not know a path. */
-const NO_ROUTE = "No route for that URI";
 const PREFIX = "D1_ERROR";
 
 /** What a token may do with a database, unless it may administer that database. */
@@ -115,10 +113,6 @@ interface Envelope<T> {
 /** One request to the REST API. */
 interface Operation extends Pick<Call, "method" | "path">, Partial<Pick<Call, "deadline" | "isOpenEnded">> {
   body?: object;
-  /** What the request does, if earlier nodes lack its path. */
-  newFeature?: string;
-  /** The first version that has the path, unless that is 0.3.0. */
-  since?: string;
   /** It changes nothing, although it is no GET. */
   onlyReads?: boolean;
 }
@@ -145,7 +139,7 @@ export class Admin {
     const route =
       template === undefined
         ? { path: D1_DATABASES }
-        : { path: DATABASES, deadline: DEADLINE_MAX_MS, isOpenEnded: true, newFeature: "copy a template" };
+        : { path: DATABASES, deadline: DEADLINE_MAX_MS, isOpenEnded: true };
     return this.#send({ method: "POST", body, ...route }, ({ result }: Envelope<DatabaseInfo>) => result);
   }
 
@@ -163,7 +157,7 @@ export class Admin {
     const listAfter = (earlier: MatchedDatabase[]): Promise<MatchedDatabase[]> => {
       const after = earlier.at(-1)?.name ?? "";
       const path = `${DATABASES}?${new URLSearchParams({ pattern, after })}`;
-      const operation: Operation = { method: "GET", path, newFeature: "list by a pattern" };
+      const operation: Operation = { method: "GET", path };
       return this.#send(operation, ({ result: page }: Envelope<MatchedDatabase[]>) => {
         const last = page.at(-1);
         if (last === undefined) return earlier;
@@ -210,10 +204,9 @@ export class Admin {
    * `retry` or give the UUID, because the name may have passed to another database.
    */
   async eraseDatabase(database: string, { branches }: EraseOptions = {}): Promise<Erasure> {
-    const newFeature = "erase a database";
-    return this.#send({ method: "GET", path: pathOf(ERASURES, database), newFeature }, (found: Envelope<Erasure>) => {
+    return this.#send({ method: "GET", path: pathOf(ERASURES, database) }, (found: Envelope<Erasure>) => {
       const path = pathOf(ERASURES, found.result.database.uuid);
-      const operation: Operation = { method: "POST", path, body: { branches }, deadline: DEADLINE_MAX_MS, newFeature };
+      const operation: Operation = { method: "POST", path, body: { branches }, deadline: DEADLINE_MAX_MS };
       return this.#send(operation, ({ result }: Envelope<Erasure>) => result);
     });
   }
@@ -256,17 +249,13 @@ export class Admin {
 
 function reverting(database: string, route: string, body: object): Operation {
   const path = `${pathOf(D1_DATABASES, database)}/time_travel/${route}`;
-  const feature = { newFeature: "revert a transaction", since: "0.5.0" };
-  return { method: "POST", path, body, deadline: DEADLINE_MAX_MS, isOpenEnded: true, ...feature };
+  return { method: "POST", path, body, deadline: DEADLINE_MAX_MS, isOpenEnded: true };
 }
 
-function interpret({ method, newFeature, since = "0.3.0", onlyReads }: Operation, miss: Miss): Miss {
+function interpret({ method, onlyReads }: Operation, miss: Miss): Miss {
   // A question that stays unanswered has still changed nothing.
   if ((method === "GET" || onlyReads) && miss.kind === "unknown") return { ...miss, kind: "unavailable" };
-  if (newFeature === undefined || miss.reason !== NO_ROUTE) return miss;
-  // The status alone would say that a database is missing.
-  const reason = `a node runs a version before ${since}, which cannot ${newFeature}: upgrade it`;
-  return { kind: "bad_request", reason, wait: 0 };
+  return miss;
 }
 
 function envelope<Result>({ method }: Operation, { text, request }: Reply): Envelope<Result> {

@@ -143,19 +143,6 @@ test("a database with branches is erased only if the call says what becomes of t
   }
 });
 
-test("a node that lacks a path is not taken for a missing database", async () => {
-  const earlier = through((url, init) => fetch(url.replace("/tidemark/v1/", "/tidemark/v0/"), init));
-  const calls = [
-    earlier.createDatabase("any", { template: "any" }),
-    earlier.listDatabases("*"),
-    earlier.eraseDatabase("any"),
-  ];
-  for (const error of await Promise.all(calls.map(failure))) {
-    assert.deepEqual([error.outcome, error.kind], ["failed", "bad_request"]);
-    assert.match(error.message, /a node runs a version before 0\.3\.0, which cannot/);
-  }
-});
-
 test("a deletion returns the node's warnings", async () => {
   const warned = through(async () => success(null, [{ code: 0, message: "The history is off." }]));
   assert.deepEqual(await warned.deleteDatabase("any"), { warnings: ["The history is off."] });

@@ -195,11 +195,7 @@ impl Cluster {
         };
         let question = HomeRequest::FirstAnswer(request);
         let asked = self.call_home(term, question, Deadline::after(HOME_TIMEOUT));
-        let row: Option<AnswerRow> = match asked.await {
-            // A home cell that runs 0.2.0 does not support this request.
-            Err(failure) if failure.kind == FailureKind::BadRequest => None,
-            asked => asked.map_err(|it| not_granted(name, &it))?,
-        };
+        let row: Option<AnswerRow> = asked.await.map_err(|it| not_granted(name, &it))?;
         if row.as_ref().is_some_and(|row| !row.is_of(Some(request))) {
             return Err(answers::already_answered());
         }

@@ -6,10 +6,9 @@
 use futures_util::future::BoxFuture;
 use tidemark_catalogue::{deletions, erasures};
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, LocalId, Term};
+use tidemark_protocol::{DatabaseId, Failure, LocalId, Term};
 
 use crate::cluster::Cluster;
-use crate::failures::unavailable;
 use crate::home_requests::HomeRequest;
 use crate::waits::HOME_TIMEOUT;
 
@@ -26,13 +25,8 @@ impl Cluster {
                 return self.was_deleted_anywhere(name).await;
             }
             let question = HomeRequest::WasDeleted(name.to_owned());
-            let asked = self.call_home(term, question, Deadline::after(HOME_TIMEOUT));
-            asked.await.map_err(|failure| match failure.kind == FailureKind::BadRequest {
-                true => unavailable(format!(
-                    "database '{name}' was not created, because the home cell runs a version before 0.3.0: upgrade it"
-                )),
-                false => failure,
-            })
+            self.call_home(term, question, Deadline::after(HOME_TIMEOUT))
+                .await
         })
     }
 
@@ -69,11 +63,8 @@ impl Cluster {
                 return self.has_uuid_anywhere(uuid).await;
             }
             let question = HomeRequest::HasUuid(uuid);
-            let asked = self.call_home(term, question, Deadline::after(HOME_TIMEOUT));
-            asked.await.map_err(|failure| match failure.kind == FailureKind::BadRequest {
-                true => unavailable("a name may look like a UUID only once the home cell runs 0.4.0 or later: upgrade it"),
-                false => failure,
-            })
+            self.call_home(term, question, Deadline::after(HOME_TIMEOUT))
+                .await
         })
     }
 

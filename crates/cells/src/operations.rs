@@ -90,7 +90,7 @@ pub trait OwnDatabases: Send + Sync + 'static {
     async fn record_removal(&self, local: LocalId) -> Result<Vec<Statement>, Failure>;
 
     /// Records a cell's replicas at the home cell. Offline replicas may still have copies of its former databases.
-    async fn take_over_replicas(&self, cell: CellEntry) -> Result<(), Failure>;
+    async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure>;
 
     /// Returns the statements which record that the replicas of a lost cell are unknown.
     fn record_lost_replicas(&self, cell: &CellEntry) -> Vec<Statement>;

@@ -61,7 +61,7 @@ impl Operations {
                 if !obstacles.is_empty() {
                     return refuse(&obstacles.join("; "));
                 }
-                self.databases.take_over_replicas(entry).await?;
+                self.databases.take_over_replicas(entry.id).await?;
             }
         }
         self.cluster.set_state(term, cell, CellState::Removed).await

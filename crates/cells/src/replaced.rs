@@ -9,7 +9,6 @@
 //! cell asks the voters of its own cell for the answers that they received.
 
 mod inquiries;
-mod older_voters;
 mod rounds;
 
 use futures_util::future::BoxFuture;

@@ -30,8 +30,6 @@ use crate::waits::HOME_TIMEOUT;
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often this cell's members are compared with its entry in the list of cells.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between reports to an older home cell, which does not store all their fields.
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Cluster {
     /// Returns the settings as this voter's catalogue has them.
@@ -134,21 +132,9 @@ impl Cluster {
     /// Reports this cell's voters to the home cell if they differ from the list of cells, and then sleeps.
     pub(crate) async fn report_if_changed(&self, term: Term) -> Result<(), Failure> {
         let entry = self.own_entry()?;
-        let listed = self.cells()?.all.get(&entry.id).cloned();
-        if listed.as_ref() != Some(&entry) {
+        let is_listed = self.cells()?.all.get(&entry.id) == Some(&entry);
+        if !is_listed {
             self.report(term).await?;
-            // A home cell before 0.3.0 drops `backup`. Wait longer, or the same report would be resent at once.
-            if listed
-                == Some(CellEntry {
-                    backup: None,
-                    ..entry.clone()
-                })
-            {
-                let pause = Deadline::after(REPORT_INTERVAL);
-                while !pause.has_passed() && self.own_entry()? == entry {
-                    sleep(COMPARE_INTERVAL).await;
-                }
-            }
         }
         sleep(COMPARE_INTERVAL).await;
         Ok(())

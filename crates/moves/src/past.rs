@@ -150,8 +150,7 @@ impl<'h> Search<'h> {
             }
             let question = PastRequest::Newest(database);
             let (directory, deadline) = (self.history.directory(), self.deadline_for(&question));
-            let answer = directory.call(cell, PAST_PATH, &question, deadline).await;
-            answer.map_err(|failure| remote::explain_unsupported(cell, failure))
+            directory.call(cell, PAST_PATH, &question, deadline).await
         })
     }
 

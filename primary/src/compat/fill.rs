@@ -25,16 +25,12 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a pause is interrupted to check whether the branch still needs its content.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
-/// Timeout for a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that writes the initial content of one pending branch, during one term.
 struct Fill<'p> {
     leader: Leader<'p>,
     branch: LocalId,
     origin: Origin,
-    /// Whether this node may still transfer leadership for this branch. Only once: the origin may be damaged on all nodes.
-    may_hand_over: bool,
 }
 
 /// The reason why a try failed.
@@ -50,10 +46,9 @@ impl LeaderResources {
     /// Writes the initial content of pending branches whenever this node leads, until shutdown.
     pub(crate) async fn fill_branches(&self) {
         let mut fills = FuturesUnordered::new();
-        let (mut begun, mut handed_over) = (HashSet::new(), HashSet::new());
+        let mut begun = HashSet::new();
         loop {
             let pending = self.pending_branches();
-            handed_over.retain(|branch| pending.iter().any(|(listed, _)| listed == branch));
             let leader = self.leader();
             for (branch, origin) in pending {
                 if begun.contains(&branch) || self.creating.lock().contains(&branch) {
@@ -67,17 +62,13 @@ impl LeaderResources {
                     leader,
                     branch,
                     origin,
-                    may_hand_over: !handed_over.contains(&branch),
                 };
                 fills.push(fill.run());
             }
             tokio::select! {
                 () = self.refreshed.notified() => {}
-                Some(ended) = fills.next() => {
-                    begun.remove(&ended.branch);
-                    if !ended.may_hand_over {
-                        handed_over.insert(ended.branch);
-                    }
+                Some(branch) = fills.next() => {
+                    begun.remove(&branch);
                 }
             }
         }
@@ -100,8 +91,8 @@ impl LeaderResources {
 }
 
 impl Fill<'_> {
-    /// Tries until the branch has its content or is deleted, or the term ends.
-    async fn run(mut self) -> Self {
+    /// Tries until the branch has its content or is deleted, or the term ends. Returns the branch.
+    async fn run(self) -> LocalId {
         let (branch, origin) = (self.branch, self.origin);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while self.is_needed() {
@@ -109,8 +100,7 @@ impl Fill<'_> {
                 Ok(()) => tracing::info!(%branch, %origin, "a branch has its content"),
                 Err(_) if !self.is_needed() => {}
                 Err(FillError::NoOrigin(error)) => {
-                    tracing::error!(%branch, %origin, %error, "the origin of a branch cannot be read on this node");
-                    self.hand_over().await;
+                    tracing::error!(%branch, %origin, %error, "the origin of a branch cannot be read on this node: let another voter lead, with `tidemark voters transfer`");
                 }
                 Err(FillError::Other(error)) => {
                     tracing::warn!(%branch, %origin, %error, "a branch does not have its content yet");
@@ -119,7 +109,7 @@ impl Fill<'_> {
             let pause = Deadline::after(backoff.pause());
             self.wait_while(|| !pause.has_passed()).await;
         }
-        self
+        branch
     }
 
     fn is_needed(&self) -> bool {
@@ -163,19 +153,5 @@ impl Fill<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Transfers leadership to a voter whose history has the branch's origin, if there is one.
-    async fn hand_over(&mut self) {
-        let leader = self.leader;
-        if self.may_hand_over
-            && let Some(voter) = leader.history.voter_that_keeps(self.origin).await
-        {
-            let transferred = leader.consensus.transfer(Some(voter), TRANSFER_TIMEOUT);
-            match transferred.await {
-                Ok(_) => self.may_hand_over = false,
-                Err(error) => tracing::warn!(%voter, %error, "a voter did not take over"),
-            }
-        }
     }
 }

@@ -39,17 +39,12 @@ impl Membership {
     /// Advances a node's join by one step: first to learner, then to voter. The node repeats its request until it is a voter.
     pub(super) async fn admit(
         self: &Arc<Self>,
-        mut request: JoinRequest,
+        request: JoinRequest,
     ) -> Result<JoinAnswer, CellRefusal> {
         let term = self.leading_term()?;
         if request.replace == Some(request.node) {
             let text = format!("node {} cannot replace itself", request.node);
             return Err(CellRefusal::new(CellRefusalCode::BadRequest, text));
-        }
-        if request.region.is_none() {
-            let peers = &self.peers;
-            let way = peers.url_of(request.node, &request.url);
-            request.region = peers.region_from_header(request.node, way).await;
         }
         match self.cell_member(request.node) {
             Some(member) => {

@@ -120,8 +120,7 @@ impl Membership {
             };
             let text = format!(
                 "node {node} does not name its region, and the cell has databases of jurisdiction '{jurisdiction}': \
-                 upgrade the node, or make it reachable at {}",
-                request.url
+                 upgrade the node"
             );
             return Err(CellRefusal::new(CellRefusalCode::TimedOut, text));
         };

@@ -7,11 +7,11 @@ use axum::http::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
 use tidemark_host::{ConsensusRuntime, Environment};
 use tidemark_net::{PeerClient, PeerHttpError, PeerRequest};
+use tidemark_protocol::NodeId;
 use tidemark_protocol::cell::{
     CELL_PATH, CellIntroduction, CellRefusal, CellRefusalCode, JOIN_PATH, JoinAnswer, JoinRequest,
 };
-use tidemark_protocol::headers::{LEADER, SERVED_BY};
-use tidemark_protocol::{NodeId, Region};
+use tidemark_protocol::headers::LEADER;
 use tokio::task::JoinHandle;
 
 use super::leases::{LEASES_ENDED_PATH, LeasesEnded};
@@ -23,8 +23,6 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 const LATE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a join request. It exceeds the leader's own timeouts.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Every node's response at this path names its region and id in a header, even if the node is not ready.
-const READY_PATH: &str = "/ready";
 /// The size limit of a response, which lists at most a few members.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// The header that makes a probe large. Its receiver ignores it.
@@ -103,16 +101,6 @@ impl Peers {
                 answer => answer.map(Some),
             }
         })
-    }
-
-    /// Fetches the region of a node that runs 0.1.0, which reports it only in the `SERVED_BY` response header.
-    pub(super) async fn region_from_header(&self, node: NodeId, url: &str) -> Option<Region> {
-        let request = self.pooled.get(url, READY_PATH);
-        let answer = request.exchange(INTRODUCTION_TIMEOUT, ANSWER_BYTES_MAX);
-        let answer = answer.await.ok()?;
-        let signature = answer.headers().get(SERVED_BY)?.to_str().ok()?;
-        let region = signature.strip_suffix(&format!("/primary/{node}"))?;
-        region.parse().ok()
     }
 
     pub(super) async fn report_end_of_leases(

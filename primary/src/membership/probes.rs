@@ -86,12 +86,7 @@ impl Membership {
             .lock()
             .insert(answer.incarnation, answer.supports(Feature::ReadLeases));
         let location = answer.location.as_ref();
-        let region = match location {
-            Some(location) => Some(location.region.clone()),
-            None => timeout_at(asked + within, peers.region_from_header(member.node, way))
-                .await
-                .ok()?,
-        };
+        let region = location.map(|location| location.region.clone());
         let mut all = self.probed.lock();
         let report = all.entry(member.node).or_default();
         report.region = region.or(report.region.take());

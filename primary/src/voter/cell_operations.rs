@@ -7,7 +7,7 @@ use tidemark_catalogue::replicas::{self, ReplicaRecord};
 use tidemark_cells::OwnDatabases;
 use tidemark_host::Deadline;
 use tidemark_protocol::cluster::{Unlisted, UnlistedCause};
-use tidemark_protocol::placement::{CellEntry, MoveAction, MoveStatus};
+use tidemark_protocol::placement::{CellEntry, CellId, MoveAction, MoveStatus};
 use tidemark_protocol::{DatabaseId, Epoch, Failure, LocalId, Regions, Statement};
 
 use super::Primary;
@@ -29,7 +29,7 @@ impl OwnDatabases for VoterDatabases {
         self.0.history.record_removal(local).await
     }
 
-    async fn take_over_replicas(&self, cell: CellEntry) -> Result<(), Failure> {
+    async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
         self.0.take_over_replicas(cell).await
     }
 

@@ -21,7 +21,6 @@ use tidemark_directory::VoterError;
 use tidemark_host::Deadline;
 use tidemark_protocol::cluster::{KnownReplica, Unlisted, UnlistedCause};
 use tidemark_protocol::contract::DEADLINE_DEFAULT;
-use tidemark_protocol::placement::CellEntry;
 use tidemark_protocol::{CellId, Epoch, Failure, NodeId};
 use tokio::time::sleep;
 
@@ -95,9 +94,8 @@ impl Primary {
         asked.await
     }
 
-    /// Records the replicas of a cell that is about to be removed. Its leader has just answered, and may run an earlier version.
-    pub(crate) async fn take_over_replicas(&self, entry: CellEntry) -> Result<(), Failure> {
-        let cell = entry.id;
+    /// Records the replicas of a cell that is about to be removed. Its leader has just answered.
+    pub(crate) async fn take_over_replicas(&self, cell: CellId) -> Result<(), Failure> {
         let no_leader =
             || Failure::unavailable(format!("cell {cell} has lost its leader: try again"));
         let url = self
@@ -107,15 +105,7 @@ impl Primary {
             .ok_or_else(no_leader)?;
         let replicas = match self.ask_voter(cell, &url, ReplicasRequest::List).await {
             Ok(replicas) => replicas,
-            Err(VoterError::UnknownRoute) => {
-                let cause = UnlistedCause::Upgraded;
-                vec![ReplicaRecord::of_unlisted(
-                    Unlisted { cell, cause },
-                    Epoch::FIRST,
-                    entry.region,
-                )]
-            }
-            Err(VoterError::NotLeader) => return Err(no_leader()),
+            Err(VoterError::NotLeader | VoterError::UnknownRoute) => return Err(no_leader()),
             Err(VoterError::Failed(failure)) => return Err(failure),
         };
         record(&self.require_leader().await?, &replicas).await

@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
-use axum::routing::get;
 use prometheus_client::registry::Registry;
 use tidemark_host::{DiskPath, TcpConnector, TempDir};
 use tidemark_net::{ClusterSecret, HttpClient, HttpOptions};
 use tidemark_primary::{Join, Primary, PrimaryConfig, PrimaryError};
 use tidemark_protocol::cell::{CellMember, JOIN_PATH};
-use tidemark_protocol::headers::SERVED_BY;
 use tidemark_protocol::node::{CreateDatabase, DatabaseInfo};
 use tidemark_protocol::{Failure, FailureKind, Incarnation, Node, NodeId, Regions};
 use tokio::net::TcpListener;
@@ -295,7 +293,7 @@ async fn deleted_database_does_not_reach_a_node_that_joins_from_outside_its_juri
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_node_of_a_released_version_is_judged_by_the_region_that_it_signs_with() {
+async fn joining_node_that_names_no_region_is_kept_from_a_jurisdiction() {
     let root = TempDir::new().unwrap();
     let config = node(root.path(), 1, "WEUR");
     let cell = config.advertise.clone();
@@ -305,8 +303,6 @@ async fn joining_node_of_a_released_version_is_judged_by_the_region_that_it_sign
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let ready = get(async || [(SERVED_BY, "ENAM/primary/0000000000000002")]);
-    tokio::spawn(axum::serve(listener, axum::Router::new().route("/ready", ready)).into_future());
     let join = serde_json::json!({ "node": 2, "incarnation": Incarnation(2), "url": url, "replace": null });
     let options = HttpOptions {
         connect_wait: DEADLINE,
@@ -319,7 +315,7 @@ async fn joining_node_of_a_released_version_is_judged_by_the_region_that_it_sign
     let asked = asked.body(join.to_string()).unwrap();
     let answer = client.exchange(asked, DEADLINE, 1 << 16).await.unwrap();
     let answer = String::from_utf8_lossy(answer.body());
-    assert!(answer.contains("is in region ENAM"), "{answer}");
+    assert!(answer.contains("does not name its region"), "{answer}");
     leader.stop().await;
 }
 

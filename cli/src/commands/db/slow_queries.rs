@@ -1,7 +1,5 @@
 //! `tidemark db slow-queries` lists the queries that cost most at all nodes, with the indexes that would help them.
 
-use anyhow::anyhow;
-use tidemark_client::NodeError;
 use tidemark_gateway::statistics::report::{SlowQueries, SlowQuery};
 
 use super::{Databases, OptionalDatabase, find_database};
@@ -67,13 +65,6 @@ pub(crate) async fn fetch(
         let node = nodes.access.node(url)?;
         failure = Some(match node.get_result(&path).await {
             Ok(list) => return Ok(list),
-            Err(NodeError::Rejected(it))
-                if it.status() == 404 && it.text().contains("No route") =>
-            {
-                anyhow!(
-                    "{url} runs a release before 0.5.0, which cannot list slow queries: ask another node"
-                )
-            }
             Err(error) => explain(&node, error),
         });
     }

@@ -121,10 +121,7 @@ impl Cluster {
         let asked =
             self.directory
                 .call_voter(cell, url, EVIDENCE_PATH, Some(&inquiry), ROUND_TIMEOUT);
-        let evidence: Evidence = match asked.await {
-            Err(VoterError::UnknownRoute) => self.ask_older_voter(cell, url, &inquiry).await?,
-            answer => answer?,
-        };
+        let evidence: Evidence = asked.await?;
         if evidence.from != cell || rejoined > Some(evidence.catalogue.epoch) {
             let text = format!("{url} is no longer a voter of cell {cell}");
             return Err(crate::failures::unavailable(text).into());

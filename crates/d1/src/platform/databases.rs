@@ -236,24 +236,13 @@ impl Call<'_> {
         if blocks_writes == Some(false) && now == unless {
             return Err(only_reads_blocked());
         }
-        let lacks_limit = edit
-            .get("size_limit")
-            .is_some_and(|it| *it != json!(edited.size_limit));
-        let lacks_protection =
-            is_protected.is_some_and(|it| it != edited.restrictions.delete_protection);
-        if lacks_limit || lacks_protection || (access.is_some() && now != access && now != unless) {
-            return Err(old_leader_error());
-        }
         Ok(configuration(&edited))
     }
 
     pub(super) async fn rotate(&self, name: &str) -> Result<Value, Failure> {
         let edit = json!({ "rotate_tokens": true });
-        let edited: Database = self.send(Method::PATCH, &path(name)?, &edit).await?;
-        match edited.restrictions.token_generation {
-            0 => Err(old_leader_error()),
-            _ => Ok(json!({})),
-        }
+        let _: Database = self.send(Method::PATCH, &path(name)?, &edit).await?;
+        Ok(json!({}))
     }
 
     pub(super) async fn find(&self, name: &str) -> Result<Database, Failure> {
@@ -334,12 +323,6 @@ fn path(name: &str) -> Result<String, Failure> {
 
 fn only_reads_blocked() -> Failure {
     unsupported("block_reads without block_writes", "block both, or neither")
-}
-
-fn old_leader_error() -> Failure {
-    Failure::bad_request(
-        "the database's leader runs an earlier version, and has ignored the change: upgrade it",
-    )
 }
 
 fn configuration(database: &Database) -> Value {

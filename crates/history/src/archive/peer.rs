@@ -53,12 +53,7 @@ impl Peer {
     }
 
     pub(super) async fn histories(&self) -> Result<HistoryList, PeerError> {
-        match self.get("").call(LIST_TIMEOUT, ANSWER_BYTES_MAX).await {
-            Err(PeerHttpError::Refused(answer)) if answer.status() == StatusCode::NOT_FOUND => Err(
-                PeerError("its version cannot give its history to others: upgrade it".to_owned()),
-            ),
-            answer => Ok(answer?),
-        }
+        Ok(self.get("").call(LIST_TIMEOUT, ANSWER_BYTES_MAX).await?)
     }
 
     pub(super) async fn listing(&self, database: LocalId) -> Result<Listing, PeerError> {

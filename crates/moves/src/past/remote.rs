@@ -21,7 +21,7 @@ use tidemark_net::{read_json, read_whole};
 use tidemark_protocol::contract::{DEADLINE_MAX, LONG_WORK_MAX};
 use tidemark_protocol::node::{HistoryEntry, HistoryQuery};
 use tidemark_protocol::{
-    CellId, DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
+    DatabaseId, Epoch, Failure, LocalId, PAGE_SIZE, PageNo, Position, Seq, ShortBookmark,
     failure_texts,
 };
 
@@ -128,16 +128,6 @@ fn with_cell_context(stay: &Stay, failure: &Failure) -> Failure {
     match failure_texts::is_malformed_history_request(failure) {
         true => Failure::unavailable(text + ", or of a later version"),
         false => Failure::new(failure.kind, text),
-    }
-}
-
-/// Rewords the error from a cell whose version does not support the request.
-pub(super) fn explain_unsupported(cell: CellId, failure: Failure) -> Failure {
-    match failure_texts::is_malformed_history_request(&failure) {
-        true => Failure::bad_request(format!(
-            "cell {cell} runs a version before 0.3.0: upgrade it"
-        )),
-        false => failure,
     }
 }
 

@@ -57,12 +57,7 @@ impl PastStates {
     }
 
     /// Begins a request to another member.
-    pub(crate) fn request_to(
-        &self,
-        member: &MemberStatus,
-        path: &str,
-        body: Vec<u8>,
-    ) -> PeerRequest {
+    fn request_to(&self, member: &MemberStatus, path: &str, body: Vec<u8>) -> PeerRequest {
         let connector = &self.databases.context.environment.connector;
         let client = PeerClient::new(&self.config.cluster_secret, connector, 0);
         let way = self.config.via.get(&member.node).unwrap_or(&member.address);

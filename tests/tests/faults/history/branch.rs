@@ -146,9 +146,9 @@ async fn pending_branch_is_empty_at_no_node_and_completed_by_the_next_leader() {
     }
 }
 
-/// A branch must get its content even if the only voter with its origin state is a follower.
+/// If only a follower has a branch's origin state, the branch is refused until that voter leads, and then gets its content.
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
+async fn pending_branch_waits_for_a_leader_that_has_its_origin() {
     let layout = Layout {
         replicas: 0,
         ..Layout::default()
@@ -175,6 +175,10 @@ async fn leader_without_the_origin_hands_over_to_a_voter_that_has_it() {
 
     cell.voters[leader].start();
     cell.voters[leader].ready().await;
+    wait::until("the voter with the origin leads", PATIENCE, async || {
+        cell.transfer(leader).await.status.success().then_some(())
+    })
+    .await;
     for voter in &cell.voters {
         wait::soon("the content comes", async || {
             has_content(voter).await.filter(|has| *has)

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tidemark_gateway::http::header;
 use tidemark_host::Deadline;
-use tidemark_protocol::d1::{Envelope, NO_ROUTE, malformed};
+use tidemark_protocol::d1::{Envelope, malformed};
 use tidemark_protocol::{Failure, FailureKind, headers};
 
 use crate::call::{Call, Reply};
@@ -88,9 +88,6 @@ impl<'r> Step<'r> {
         let Some(error) = envelope.errors.into_iter().next() else {
             return envelope.result.ok_or_else(unreadable);
         };
-        if error.code == NO_ROUTE {
-            return Err(Failure::unavailable("it runs a release before 0.5.0"));
-        }
         let kind = header::text(&head.headers, headers::FAILURE).and_then(FailureKind::from_name);
         Err(Failure::new(kind.ok_or_else(unreadable)?, error.message))
     }
