@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, TidemarkError } from "tidemark-client";
 import { connectAdmin, type Erasure } from "tidemark-client/admin";
-import { newDatabase, PRIMARY, REPLICA } from "./cluster.js";
+import { GUARDED, newDatabase, PRIMARY, REPLICA } from "./cluster.js";
 
 const MEGABYTE = 1 << 20;
 const admin = connectAdmin({ url: REPLICA, deadline: 60_000 });
@@ -23,7 +23,7 @@ async function failure(promise: Promise<unknown>): Promise<TidemarkError> {
   return error;
 }
 
-test("a database is created, described, limited, suspended and deleted", async () => {
+test("a database is created, described, limited and deleted", async () => {
   const name = named("managed");
   const created = await admin.createDatabase(name, { location: "enam", sizeLimit: MEGABYTE });
   assert.deepEqual([created.name, created.size_limit, created.running_in_region], [name, MEGABYTE, "ENAM"]);
@@ -38,12 +38,19 @@ test("a database is created, described, limited, suspended and deleted", async (
   await fill();
   assert.equal((await admin.setSizeLimit(created.uuid, null)).size_limit, undefined);
 
-  for (const access of ["read", "none", "full"] as const) {
-    await admin.setAccess(name, access);
-    assert.equal((await admin.describeDatabase(name)).access ?? "full", access);
-  }
   assert.deepEqual(await admin.deleteDatabase(name), { warnings: [] });
   assert.equal((await failure(admin.describeDatabase(name))).kind, "no_database");
+});
+
+test("a database is suspended, but not by a node without tokens", async () => {
+  const [name, owner] = [named("suspended"), connectAdmin({ ...GUARDED, deadline: 60_000 })];
+  await owner.createDatabase(name);
+  for (const access of ["read", "none", "full"] as const) {
+    await owner.setAccess(name, access);
+    assert.equal((await owner.describeDatabase(name)).access ?? "full", access);
+  }
+  await admin.createDatabase(name);
+  await assert.rejects(admin.setAccess(name, "none"), /would stop no client/);
 });
 
 test("a copy has its template's rows, and the node gets no deadline for it", async () => {
@@ -102,7 +109,7 @@ test("a change whose first answer is lost counts once", async () => {
   const [template, copy] = [named("lossy"), named("lossy-copy")];
   await lossy.createDatabase(template);
   await lossy.createDatabase(copy, { template });
-  await lossy.setAccess(copy, "none");
+  await lossy.setSizeLimit(copy, MEGABYTE);
   await lossy.deleteDatabase(copy);
   assert.ok((await lossy.eraseDatabase(template)).is_erased);
 });

@@ -179,6 +179,7 @@ async fn change(call: Call<'_>, body: Body, whole: bool) -> Reply {
     let edit = EditBody::parse(call.body())?;
     let named = &edit.clone();
     let edit = edit.validate(whole)?;
+    call.gateway.check_restriction(&edit)?;
     let work = |options| async move {
         let id = call.require_id(&options)?;
         if named.name.is_some()

@@ -17,6 +17,8 @@ use prometheus_client::registry::Registry;
 use tidemark_directory::Directory;
 use tidemark_host::{Environment, Meter, panic_text};
 use tidemark_net::ClusterSecret;
+use tidemark_protocol::attributes::DatabaseAccess;
+use tidemark_protocol::node::EditDatabase;
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{
     DatabaseId, Failure, FailureKind, Health, Names, Node, NodeId, Region, Regions, Retry, headers,
@@ -94,6 +96,8 @@ pub struct Gateway {
     pub request_load: Meter<DatabaseId>,
     pub transfer_resources: Arc<TransferResources>,
     pub authenticator: Authenticator,
+    has_token_keys: bool,
+    has_apps: bool,
     served_by: HeaderValue,
 }
 
@@ -148,6 +152,8 @@ impl Gateway {
             region: identity.region,
             regions: config.regions,
             authenticator: Authenticator::new(config.keyring, &config.urls),
+            has_token_keys: config.has_token_keys,
+            has_apps: config.apps.is_some(),
             served_by,
             environment,
             metrics,
@@ -234,6 +240,21 @@ impl Gateway {
                 continue;
             };
             return Err(Failure::new(FailureKind::BadRequest, text));
+        }
+        Ok(())
+    }
+
+    /// Refuses a suspension or a rotation that could stop no client. Neither holds for a client
+    /// that may administer the database, as all do that have a plain token or need none.
+    pub fn check_restriction(&self, edit: &EditDatabase) -> Result<(), Failure> {
+        let suspends = edit.access.is_some_and(|it| it != DatabaseAccess::Full)
+            && edit.unless_access != Some(DatabaseAccess::Full);
+        let stops_nobody = edit.rotates_tokens || (suspends && !self.has_apps);
+        if stops_nobody && !self.has_token_keys {
+            return Err(Failure::bad_request(
+                "This would stop no client: this node accepts no signed tokens, so each of its clients is an administrator. \
+                 Give the nodes --token-key-file, and the clients signed tokens",
+            ));
         }
         Ok(())
     }

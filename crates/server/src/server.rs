@@ -356,6 +356,7 @@ impl Setup<'_> {
             queries: Some(Arc::new(queries)),
             statistics: Some(statistics),
             keyring: self.secrets.clients.clone(),
+            has_token_keys: config.token_key_file.is_some(),
             signing_key: self.secrets.signing_key.clone(),
             apps: config
                 .apps_file
