@@ -42,8 +42,10 @@ pub const LISTEN_DEFAULT: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT_DEFAULT);
 /// The port of a single node, and of the first node of a dev cluster.
 pub const PORT_DEFAULT: u16 = 8787;
-/// The default region.
+/// The default region of a voter.
 pub const REGION_DEFAULT: &str = "ENAM";
+/// The default region of a replica. It lies in no jurisdiction, because the replica may be anywhere.
+const REGION_UNKNOWN: &str = "UNKNOWN";
 
 /// How much of its Raft log a voter keeps. A simulation chooses small values, to reach rare paths often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +84,9 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         settings.ignore_home_folder(std::env::var("TIDEMARK_HOME").ok().as_deref());
         let mut config = Self::default();
+        if role == Role::Replica {
+            config.region = REGION_UNKNOWN.parse().expect("a region name");
+        }
         if let Some(path) = file {
             let mut file = read_file(path)?;
             // Resolve the credentials folder relative to the configuration file, because the two are usually copied together.

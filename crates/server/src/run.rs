@@ -70,11 +70,6 @@ pub fn run_in(
             if !tokio::task::spawn_blocking(complete).await?? {
                 return Ok(());
             }
-            if config.backup.is_some() && config.backup_key.is_none() {
-                tracing::warn!(
-                    "the backup is not encrypted, although the data directory is: set backup-key"
-                );
-            }
         }
         let limit = tidemark_host::os::memory_limit();
         let memory = memory_limit::for_node(limit, config.memory_bytes);

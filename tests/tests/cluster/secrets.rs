@@ -80,8 +80,16 @@ const READERS: [(Kind, &str, &str); 51] = [
         "cluster add --replica ENAM=a.example --dir .",
         "{}",
     ),
-    (Kind::Hex, "NODE --data-key-file PATH", "{}"),
-    (Kind::Hex, "NODE --data-key-command {}", ""),
+    (
+        Kind::Hex,
+        "NODE --backup-key file --data-key-file PATH",
+        "{}",
+    ),
+    (
+        Kind::Hex,
+        "NODE --backup-key file --data-key-command {}",
+        "",
+    ),
     (Kind::Hex, "NODE --backup-key PATH", "{}"),
     (Kind::Hex, "recover none://store --backup-key PATH", "{}"),
     (

@@ -210,7 +210,7 @@ settings! {
     #[serde(deserialize_with = "one_or_several")]
     parent: Vec<String> => parents: Vec<String> = Vec::new();
 
-    /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM]
+    /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM; UNKNOWN for a replica]
     #[arg(long, env = "TIDEMARK_REGION", value_name = "REGION")]
     region: Region => region: Region = REGION_DEFAULT.parse().expect("a region name");
 
@@ -420,7 +420,7 @@ settings! {
     /// File of keys that encrypt the backup
     ///
     /// Each line has 64 hexadecimal digits. The first key encrypts, and the others read older objects. By default the
-    /// backup is not encrypted.
+    /// backup is not encrypted. A voter with a data key needs it.
     #[serde(alias = "archive-key")]
     #[arg(long, alias = "archive-key", env = variable("TIDEMARK_BACKUP_KEY", "TIDEMARK_ARCHIVE_KEY"))]
     #[arg(value_name = "FILE")]

@@ -384,3 +384,39 @@ fn node_begins_a_cell_or_joins_one() {
         "{path:?}"
     );
 }
+
+#[test]
+fn voter_with_a_data_key_needs_a_key_for_its_backup() {
+    for key in ["--data-key-file", "--data-key-command"] {
+        let line = [key, "key", "--backup", "file:///backup"];
+        let found = problems(&line, Role::Primary);
+        assert!(found[0].starts_with("backup-key: is not set"), "{found:?}");
+        load("backup-key = 'other'", &line, Role::Primary).unwrap();
+    }
+}
+
+#[test]
+fn replica_that_names_no_region_lies_in_no_jurisdiction() {
+    let upstream = ["--upstream", "http://127.0.0.1:8787"];
+    for (file, expected) in [
+        ("", vec![]),
+        (SAMPLE, vec![]),
+        ("region = 'ENAM'", vec!["us"]),
+    ] {
+        let Config {
+            region, regions, ..
+        } = load(file, &upstream, Role::Replica).unwrap();
+        let mut within = Vec::from_iter(regions.jurisdictions());
+        within.retain(|name| regions.allow(Some(name), &region));
+        assert_eq!(within, expected);
+    }
+}
+
+#[test]
+fn backup_needs_a_history() {
+    let found = problems(
+        &["--backup", "file:///backup", "--history", "0s"],
+        Role::Primary,
+    );
+    assert!(found[0].starts_with("history: is 0"), "{found:?}");
+}

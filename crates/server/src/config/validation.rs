@@ -96,8 +96,15 @@ pub(crate) enum Problem {
          move the folder to `archive` there, or link or mount it there"
     )]
     HistoryDirWithDataKey,
+    #[error(
+        "backup-key: is not set, so the backup would have in plain text what the data key protects: name a file \
+         from `openssl rand -hex 32`, the same for all voters. What is in the backup stays readable"
+    )]
+    PlainBackupWithDataKey,
     #[error("{setting}: is set, and backup is not")]
     NoStore { setting: &'static str },
+    #[error("history: is 0, so backup would have nothing to copy: set a history, or remove backup")]
+    BackupWithoutHistory,
     #[error("backup: '{got}' is no URL: write s3://BUCKET/PREFIX, or file:///FOLDER for a folder")]
     BackupUrl { got: String },
     #[error("history-dir: '{got}' is a URL, and no folder: give it as backup")]
@@ -236,6 +243,13 @@ impl Config {
         }
         if role == Role::Primary && self.history_dir.is_some() && self.has_data_key() {
             problems.push(Problem::HistoryDirWithDataKey);
+        }
+        let is_plain = self.backup.is_some() && self.backup_key.is_none();
+        if role == Role::Primary && is_plain && self.has_data_key() {
+            problems.push(Problem::PlainBackupWithDataKey);
+        }
+        if role == Role::Primary && self.backup.is_some() && self.history.is_zero() {
+            problems.push(Problem::BackupWithoutHistory);
         }
         self.validate_backup(&mut problems);
         if let Some(url) = &self.otlp_endpoint {
