@@ -30,11 +30,6 @@ pub trait Databases: Send + Sync + 'static {
         None
     }
 
-    /// Returns the jurisdiction of a database that the catalogue lists now, without waiting.
-    fn listed_jurisdiction(&self, _database: LocalId) -> Option<String> {
-        None
-    }
-
     /// Whether this voter may store the history of a database. False if the database was erased, or if it is deleted and the voter is
     /// outside its jurisdiction.
     async fn may_hold(&self, _database: LocalId) -> Result<bool, Failure> {

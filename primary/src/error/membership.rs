@@ -71,6 +71,12 @@ pub enum MembershipError {
         region: Region,
         jurisdiction: String,
     },
+    /// The voter has a backup, and no store for this jurisdiction.
+    #[error(
+        "databases of jurisdiction '{0}' may not go to the general backup: start each voter that has --backup with \
+         --backup-jurisdiction {0}=URL, where URL is a prefix of its own in a store within that jurisdiction"
+    )]
+    NoStore(String),
     /// The home cell has not admitted this new cell.
     #[error("this cell cannot join the cluster of its home: {0}")]
     NotAdmitted(String),

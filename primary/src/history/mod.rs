@@ -164,10 +164,6 @@ impl Databases for PastStates {
         Some(self.catalogue.get()?.get(database)?.final_name().to_owned())
     }
 
-    fn listed_jurisdiction(&self, database: LocalId) -> Option<String> {
-        self.catalogue.get()?.get(database)?.jurisdiction.clone()
-    }
-
     async fn may_hold(&self, database: LocalId) -> Result<bool, Failure> {
         if database == LocalId::CATALOGUE || self.databases.has(database) {
             return Ok(true);

@@ -8,6 +8,7 @@
 //!    responds, it starts, and shuts down if a leader later reports a violation.
 //! 5. A deleted database does not block a join, but its pages must not reach a node outside its jurisdiction. So the leader purges
 //!    its Raft log first, followers purge theirs when they see the learner, and the node does not fetch that database's history.
+//! 6. A voter with a backup needs a store for each jurisdiction, in step 2 and at its start.
 //!
 //! The lock `placement` keeps step 2 from running during step 3 or a change of the recorded regions.
 //!
@@ -79,6 +80,8 @@ impl Membership {
         jurisdiction: &str,
         term: Term,
     ) -> Result<RwLockReadGuard<'_, ()>, Failure> {
+        let backed_up = self.check_store(jurisdiction);
+        backed_up.map_err(|error| Failure::bad_request(error.to_string()))?;
         // A member may have restarted in another region since the last probe.
         self.probe_members().await;
         let recorded = self.record_regions(term).await;
@@ -108,6 +111,15 @@ impl Membership {
              it, upgrade it or remove it"
         );
         Err(Failure::unavailable(text).retry_after(PROBE_EVERY))
+    }
+
+    /// Fails if this voter has a backup, which would have to leave out this jurisdiction.
+    fn check_store(&self, jurisdiction: &str) -> Result<(), MembershipError> {
+        let backup = self.config.backup.as_ref();
+        if backup.is_some_and(|store| !store.has_store_for(jurisdiction)) {
+            return Err(MembershipError::NoStore(jurisdiction.to_owned()));
+        }
+        Ok(())
     }
 
     /// Refuses a joining node unless it is allowed to hold every database of the cell.
@@ -187,7 +199,7 @@ impl Membership {
         refreshed.map_err(|error| internal(error.to_string()))
     }
 
-    /// Refuses to start in a new region where some databases of the cell must not be.
+    /// Refuses to start in a new region where some databases of the cell must not be, or without their store.
     pub(super) async fn check_region_at_start(&self) -> Result<(), MembershipError> {
         if let Err(error) = self.refresh_for_check().await {
             // A damaged catalogue is repaired later. Until then the region is checked against the leader's catalogue.
@@ -195,6 +207,10 @@ impl Membership {
             return Ok(());
         }
         let mut known = self.location();
+        known
+            .jurisdictions
+            .iter()
+            .try_for_each(|it| self.check_store(it))?;
         let recorded = known.recorded.get(&self.config.incarnation);
         if recorded.is_none_or(|recorded| *recorded == self.config.region) {
             return Ok(());

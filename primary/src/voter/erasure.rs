@@ -147,6 +147,7 @@ impl Primary {
             ));
             return Ok(remains);
         }
+        places.extend(store.versions_with(ids).await.map_err(failed)?);
         let backups = store.backups_with(ids, erasure.created_ms..=erasure.deleted_ms);
         for backup in backups.await.map_err(failed)? {
             let backup = named(&backup, store);

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use object_store::client::HttpConnector;
 use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 use tidemark_protocol::with_causes;
 
 use super::REQUEST_TIMEOUT;
 use super::http_client::CaFiles;
+use super::versions::VersionLister;
 
 /// The time limit for the S3 client's internal retries. It is short because callers have their own, logged retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +45,7 @@ pub(super) struct Bucket {
     pub(super) client: Arc<dyn ObjectStore>,
     /// A client that sends a checksum with each upload. Some stores require one, and others reject it.
     pub(super) checksummed: Arc<dyn ObjectStore>,
+    pub(super) versions: VersionLister,
     /// `None`: the bucket is at AWS.
     pub(super) endpoint: Option<String>,
 }
@@ -94,14 +97,23 @@ impl Bucket {
         }
 
         // These are defaults, which the variables override. The scheme of the endpoint says whether it has TLS.
-        let options = ClientOptions::new()
+        let mut options = ClientOptions::new()
             .with_timeout(REQUEST_TIMEOUT)
             .with_allow_http(true);
-        let mut builder = AmazonS3Builder::new().with_client_options(options);
+        let mut builder = AmazonS3Builder::new();
         for (key, value) in settings {
-            builder = builder.with_config(key, value);
+            if let Key::Client(key) = key {
+                options = options.with_config(key, value);
+            } else {
+                builder = builder.with_config(key, value);
+            }
         }
+        let wrong = |error: object_store::Error| {
+            format!("an AWS_… variable is wrong: {}", with_causes(&error))
+        };
+        let http = authorities.connect(&options).map_err(wrong)?;
         let builder = builder
+            .with_client_options(options)
             .with_bucket_name(name)
             .with_http_connector(authorities)
             .with_retry(RetryConfig {
@@ -109,12 +121,11 @@ impl Bucket {
                 retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             });
-        let build = |builder: AmazonS3Builder| {
-            let built = builder.build().map(Arc::new);
-            built.map_err(|error| format!("an AWS_… variable is wrong: {}", with_causes(&error)))
-        };
+        let build = |builder: AmazonS3Builder| builder.build().map(Arc::new).map_err(wrong);
+        let client = build(builder.clone())?;
         Ok(Self {
-            client: build(builder.clone())?,
+            versions: VersionLister(Arc::clone(&client), http),
+            client,
             checksummed: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
             endpoint,
         })

@@ -41,6 +41,7 @@ mod store;
 mod tests;
 mod traces;
 mod uploader;
+mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;

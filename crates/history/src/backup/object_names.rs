@@ -5,7 +5,7 @@ use std::ops::Range;
 use tidemark_protocol::LocalId;
 
 /// The prefix of objects that hold a range of one file.
-const FILES: &str = "files/";
+pub(super) const FILES: &str = "files/";
 /// The prefix of batches.
 pub(super) const BATCHES: &str = "log/";
 /// The prefix of objects that list each history's last position.

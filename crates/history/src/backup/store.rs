@@ -22,6 +22,7 @@ use super::bucket::{self, Bucket, Variables};
 use super::encryption::EncryptionKeys;
 use super::object_names::{JURISDICTIONS, is_batch, key_of, split_jurisdiction};
 use super::refusal::{NOT_WRITABLE_ADVICE, Reason, Refusal, is_not_writable};
+use super::versions::VersionLister;
 use super::{BackupError, REQUEST_TIMEOUT, SAME_NAME_PAUSE, blocking};
 
 /// The timeout for checking the store at startup.
@@ -54,6 +55,8 @@ pub struct BackupStore {
     /// Why the address may name another place than was meant, and how to write it.
     pub(super) mistake: Option<String>,
     pub(super) uploads: Arc<UploadQuirks>,
+    /// `None` if the store is a local folder.
+    pub(super) versions: Option<VersionLister>,
     /// Listings leave out the batches whose names sort before this one.
     pub(super) first_batch: String,
 }
@@ -72,6 +75,8 @@ pub(super) struct UploadQuirks {
     lacks_conditions: AtomicBool,
     /// The store demands a checksum with each upload.
     needs_checksum: AtomicBool,
+    /// The answer to the last upload named no version.
+    pub(super) lacks_versions: AtomicBool,
     /// A client that sends checksums. `None` if the store is a local folder.
     checksummed: Option<Arc<dyn ObjectStore>>,
 }
@@ -187,6 +192,7 @@ impl BackupStore {
                 checksummed: Some(bucket.checksummed),
                 ..UploadQuirks::default()
             }),
+            versions: Some(bucket.versions),
             ..Self::of(bucket.client, prefix)
         })
     }
@@ -198,6 +204,7 @@ impl BackupStore {
             address: format!("'{client}/{prefix}'"),
             mistake: None,
             uploads: Arc::default(),
+            versions: None,
             first_batch: String::new(),
             client,
             root: prefix.clone(),
@@ -236,6 +243,7 @@ impl BackupStore {
             address: self.address.clone(),
             mistake: self.mistake.clone(),
             uploads: Arc::clone(&self.uploads),
+            versions: self.versions.clone(),
             first_batch: self.first_batch.clone(),
         }
     }
@@ -252,6 +260,11 @@ impl BackupStore {
             let (address, mistake) = (&store.address, store.mistake.as_ref()?);
             Some(format!("{address} is used as it is written: {mistake}"))
         })
+    }
+
+    /// Whether this jurisdiction has a store of its own. Without one, its databases are not uploaded.
+    pub fn has_store_for(&self, jurisdiction: &str) -> bool {
+        self.jurisdictions.contains_key(jurisdiction)
     }
 
     /// This store, and those of jurisdictions.
@@ -418,7 +431,13 @@ impl BackupStore {
                 Err(error) if !has_checksum && error.reason() == Some(Reason::NoChecksum) => {
                     needs_checksum.store(true, Ordering::Relaxed);
                 }
-                put => return put.map(drop),
+                put => {
+                    let is_plain = put?.version.is_none();
+                    self.uploads
+                        .lacks_versions
+                        .store(is_plain, Ordering::Relaxed);
+                    return Ok(());
+                }
             }
         }
     }

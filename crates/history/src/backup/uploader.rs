@@ -113,12 +113,10 @@ pub(super) struct Uploader {
     waiting: SyncedFiles,
     /// The objects whose local file was already gone at the last pass.
     gone: HashSet<String>,
-    /// Each database's object name prefix, which selects its store. `None` (unknown jurisdiction) suspends its uploads.
+    /// Each database's object name prefix, which selects its store. `None` suspends its uploads.
     name_prefixes: HashMap<LocalId, Option<String>>,
-    /// The backup lacks writes to these databases, because their jurisdiction was unknown.
+    /// The backup lacks writes to these databases, because their jurisdiction was unknown or has no store.
     left_out: HashSet<LocalId>,
-    /// The jurisdictions without a store of their own for which a warning was already logged.
-    warned: HashSet<String>,
     /// The jurisdictions whose marker this run has created. Some stores limit the writes to one name.
     marked: HashSet<String>,
     /// The content of [`COVERAGE_FILE`] that was uploaded last.
@@ -204,7 +202,6 @@ impl Uploader {
             gone: HashSet::new(),
             name_prefixes: HashMap::new(),
             left_out: HashSet::new(),
-            warned: HashSet::new(),
             marked: HashSet::new(),
             coverage: Bytes::new(),
             run: format!("{began_ms:016x}-{unique:08x}"),
@@ -332,7 +329,7 @@ impl Uploader {
         let mut local_files = HashSet::new();
         for database in databases {
             let Some(name_prefix) = self.name_prefix(database).await? else {
-                // The jurisdiction is unknown. Skip the upload, but keep the database's existing objects in the backup.
+                // It has no known store. Skip the upload, but keep the database's existing objects in the backup.
                 let stored = stored.files.keys();
                 local_files.extend(
                     stored
@@ -556,27 +553,26 @@ impl Uploader {
 
     /// Returns the prefix of a database's objects, or `None` if the database is not uploaded.
     async fn name_prefix(&mut self, database: LocalId) -> Result<Option<String>, BackupError> {
-        if let Some(jurisdiction) = self.databases.listed_jurisdiction(database)
-            && !self.store.jurisdictions.contains_key(&jurisdiction)
-            && self.warned.insert(jurisdiction.clone())
-        {
-            tracing::warn!(
-                jurisdiction,
-                store = %self.store,
-                "databases of a jurisdiction are backed up to the general store: if that lies outside, name another with \
-                 --backup-jurisdiction"
-            );
-        }
-        if database == LocalId::CATALOGUE || self.store.jurisdictions.is_empty() {
+        if database == LocalId::CATALOGUE {
             return Ok(Some(String::new()));
         }
         if let Some(name_prefix) = self.name_prefixes.get(&database) {
             return Ok(name_prefix.clone());
         }
         let found = match self.databases.jurisdiction(database).await {
-            Ok(jurisdiction) => {
-                let stores = &self.store.jurisdictions;
-                let own = jurisdiction.filter(|name| stores.contains_key(name));
+            Ok(Some(name)) if !self.store.has_store_for(&name) => {
+                self.left_out.insert(database);
+                tracing::error!(%database, "a database is not copied: add --backup-jurisdiction {name}=URL");
+                None
+            }
+            // What the catalogue has no record of has no jurisdiction, in a cell that backs up none.
+            Err(failure)
+                if failure.kind == FailureKind::NoDatabase
+                    && self.store.jurisdictions.is_empty() =>
+            {
+                Some(String::new())
+            }
+            Ok(own) => {
                 if let Some(name) = own.as_ref().filter(|name| !self.marked.contains(*name)) {
                     let content = Bytes::copy_from_slice(name.as_bytes());
                     self.create(&format!("{SEPARATE_STORE_PREFIX}{name}"), content)

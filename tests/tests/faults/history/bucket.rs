@@ -1,6 +1,6 @@
 //! A mock of an S3 bucket on loopback, which takes TLS and plain HTTP on one port.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -22,6 +22,10 @@ pub(crate) type Rule = fn(&Method, &HeaderMap) -> Option<Answer>;
 
 struct Content {
     objects: BTreeMap<String, Bytes>,
+    /// The names of the removed objects, if the bucket keeps versions.
+    hidden: Option<BTreeSet<String>>,
+    /// The answer to a request for the list of versions, if the bucket refuses that.
+    versions_refusal: Option<Answer>,
     rule: Rule,
     /// How long each request takes to arrive.
     delay: Duration,
@@ -43,6 +47,8 @@ impl Bucket {
         let (objects, delay) = (BTreeMap::new(), Duration::ZERO);
         let content = Arc::new(Mutex::new(Content {
             objects,
+            hidden: None,
+            versions_refusal: None,
             rule,
             delay,
         }));
@@ -74,6 +80,15 @@ impl Bucket {
 
     pub(crate) fn set_rule(&self, rule: Rule) {
         self.content().rule = rule;
+    }
+
+    /// Removes all earlier versions, and keeps those of objects that are removed from now on.
+    pub(super) fn keep_versions_from_now(&self) {
+        self.content().hidden = Some(BTreeSet::new());
+    }
+
+    pub(super) fn refuse_to_list_versions(&self, refusal: Option<Answer>) {
+        self.content().versions_refusal = refusal;
     }
 
     pub(crate) fn set_delay(&self, delay: Duration) {
@@ -140,7 +155,13 @@ async fn answer(
 ) -> Response {
     let delay = content.lock().expect("no panic").delay;
     tokio::time::sleep(delay).await;
-    let Content { objects, rule, .. } = &mut *content.lock().expect("no panic");
+    let Content {
+        objects,
+        hidden,
+        versions_refusal,
+        rule,
+        ..
+    } = &mut *content.lock().expect("no panic");
     if let Some(refusal) = rule(&method, &headers) {
         return error(refusal);
     }
@@ -151,11 +172,21 @@ async fn answer(
             return error((412, "PreconditionFailed", ""));
         }
         objects.insert(key.to_owned(), body);
-        etag.into_response()
+        let version = hidden.as_ref().map(|_| [("x-amz-version-id", "mock")]);
+        (etag, version, ()).into_response()
     } else if method == Method::POST {
         let body = String::from_utf8_lossy(&body);
-        objects.retain(|key, _| !body.contains(&format!("<Key>{key}</Key>")));
-        "<DeleteResult><Deleted><Key>mock</Key></Deleted></DeleteResult>".into_response()
+        let removed = objects.extract_if(.., |key, _| body.contains(&format!("<Key>{key}</Key>")));
+        let removed = Vec::from_iter(removed.map(|(key, _)| key));
+        if let Some(hidden) = hidden {
+            hidden.extend(removed);
+        }
+        let deleted = "<Deleted><Key>mock</Key></Deleted>".repeat(body.matches("<Key>").count());
+        format!("<DeleteResult>{deleted}</DeleteResult>").into_response()
+    } else if query.contains_key("versions") {
+        let earlier = hidden.iter().flatten().map(|key| (key, false));
+        let all = earlier.chain(objects.keys().map(|key| (key, true)));
+        versions_refusal.map_or_else(|| list_versions(all, &query).into_response(), error)
     } else if let Some(prefix) = query.get("prefix") {
         let listed = objects.iter().filter(|(key, _)| key.starts_with(prefix));
         let listed = listed.map(|(key, content)| {
@@ -170,6 +201,35 @@ async fn answer(
     } else {
         error((404, "NoSuchKey", ""))
     }
+}
+
+/// Lists one version or folder a page. `all` has each name, and whether it is the latest version.
+fn list_versions<'a>(
+    all: impl Iterator<Item = (&'a String, bool)>,
+    query: &BTreeMap<String, String>,
+) -> String {
+    let asked = |name: &str| query.get(name).map_or("", String::as_str);
+    let entries = all.filter_map(|(key, is_latest)| {
+        let prefix = asked("prefix");
+        Some(match key.strip_prefix(prefix)?.split_once('/') {
+            Some((folder, _)) if asked("delimiter") == "/" => {
+                let folder = format!("{prefix}{folder}/");
+                let entry = format!("<CommonPrefixes><Prefix>{folder}</Prefix></CommonPrefixes>");
+                (folder, entry)
+            }
+            _ => (
+                key.clone(),
+                format!("<Version><Key>{key}</Key><IsLatest>{is_latest}</IsLatest></Version>"),
+            ),
+        })
+    });
+    let next = entries
+        .filter(|(name, _)| name.as_str() > asked("key-marker"))
+        .min();
+    let page = next.map_or_else(String::new, |(name, entry)| {
+        format!("<IsTruncated>true</IsTruncated><NextKeyMarker>{name}</NextKeyMarker>{entry}")
+    });
+    format!("<ListVersionsResult>{page}</ListVersionsResult>")
 }
 
 fn error((status, code, message): Answer) -> Response {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use axum::http::Method;
 use tempfile::TempDir;
-use tidemark_tests::{Authority, Node, wait};
+use tidemark_tests::{Api, Authority, Node, wait};
 
 use super::bucket::{Answer, Bucket, Rule};
 use crate::node_program;
@@ -192,4 +192,90 @@ async fn jurisdiction_has_its_own_endpoint_whatever_the_general_one_is_called() 
     node.variables.push(endpoint);
     node.add_arguments(["--backup-jurisdiction", "us=s3://bound/us"].map(str::to_owned));
     is_refused(&mut node, &["s3://bound/us", &own.url("http")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_with_a_backup_takes_no_jurisdiction_without_its_store() {
+    let (home, _, bucket) = bucket(|_, _| None).await;
+    let create = async |node: &Node| {
+        let (api, path) = (node.api(), Api::path(""));
+        let body = r#"{"name":"bound","jurisdiction":"us"}"#;
+        api.send(Method::POST, &path, &[], body)
+            .await
+            .expect("an answer")
+    };
+    let step = "--backup-jurisdiction us=URL";
+    let mut node = voter(&home, "voter", bucket.variables("http"));
+    node.start();
+    node.ready().await;
+    let refused = create(&node).await;
+    assert!(
+        refused.status == 400 && refused.text.contains(step),
+        "{}",
+        refused.text
+    );
+    node.stop().await;
+
+    node.set_arguments(vec!["primary".to_owned()]);
+    node.start();
+    node.ready().await;
+    assert_eq!(create(&node).await.status, 200);
+    node.stop().await;
+    node.add_arguments(["--backup", PLACE].map(str::to_owned));
+    is_refused(&mut node, &[step]).await;
+
+    node.add_arguments(["--backup-jurisdiction", "us=s3://backups/us"].map(str::to_owned));
+    node.start();
+    node.ready().await;
+}
+
+/// Runs `db erase`. Returns whether it succeeded, and what it printed.
+async fn erase(node: &Node, words: &[&str]) -> (bool, String) {
+    let mut command = Command::new(node_program());
+    command
+        .args(["db", "erase", "--url", &node.url()])
+        .args(words);
+    let ran = tidemark_tests::program::run(&mut command, wait::SOON).await;
+    let ran = ran.expect("run the program");
+    (ran.success(), ran.out + &ran.err)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasure_is_not_complete_while_the_bucket_may_keep_versions() {
+    for has_versions in [true, false] {
+        let (home, _, bucket) = bucket(|_, _| None).await;
+        if has_versions {
+            bucket.keep_versions_from_now();
+        }
+        let mut node = voter(&home, "voter", bucket.variables("http"));
+        node.start();
+        node.ready().await;
+        let uuid = node.api().create("shop").await;
+        let written = node.api().query("shop", "CREATE TABLE t(v)").ok().await;
+        comes_back(&mut node, &written.bookmark(), &[]).await;
+        let files = format!("/files/{uuid}/");
+        wait::soon("its own objects", async || bucket.has(&files).then_some(())).await;
+        erase(&node, &["shop", "--yes", "--wait", "0s"]).await;
+        let reports = async |is_done: bool, words: &str| {
+            wait::soon(words, async || {
+                let (has_succeeded, said) = erase(&node, &[&uuid, "--status"]).await;
+                (has_succeeded == is_done && said.contains(words)).then_some(())
+            })
+            .await;
+        };
+        if has_versions {
+            reports(false, &files).await;
+            reports(false, "/log/', which may have the history").await;
+            bucket.keep_versions_from_now();
+        }
+        reports(true, "nothing is left").await;
+
+        bucket.refuse_to_list_versions(Some(DENIED));
+        match has_versions {
+            true => reports(false, "s3:ListBucketVersions").await,
+            false => reports(true, "nothing is left").await,
+        }
+        bucket.refuse_to_list_versions(Some((501, "NotImplemented", "")));
+        reports(true, "nothing is left").await;
+    }
 }

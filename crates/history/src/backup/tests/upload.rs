@@ -326,3 +326,41 @@ async fn backup_is_not_current_while_a_database_is_left_out() {
     assert_eq!(noted / 60, until / 60);
     assert_backup_matches(&store, &voter, archive.folder()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_of_a_jurisdiction_without_a_store_is_uploaded_nowhere() {
+    for has_other_store in [false, true] {
+        let home = TempDir::new().unwrap();
+        let voter = Voter::start(home.path()).await;
+        let free = voter.create(None).await;
+        let bound = voter.create(Some("eu")).await;
+        let deleted = voter.create(Some("eu")).await;
+        for database in [&free, &bound, &deleted] {
+            voter.write(database, TABLE).await;
+        }
+        voter.delete(deleted.id()).await;
+        let mut store = sound(&Arc::default(), None);
+        if has_other_store {
+            let of_us = sound(&Arc::default(), None);
+            store.jurisdictions.insert("us".to_owned(), of_us);
+        }
+        let uploader = Uploader::new(voter.clone(), Arc::clone(&voter.archive), &store);
+        let mut uploader = uploader.await.unwrap();
+        uploader.run_full_pass().await.unwrap();
+        voter.write(&bound, INSERT).await;
+        uploader.upload_changes().await.unwrap();
+
+        let mut all = String::new();
+        for (name, _) in store.list().await.unwrap() {
+            all += &name;
+            all += &String::from_utf8_lossy(&store.get(&name).await.unwrap());
+        }
+        let has = [&free, &bound, &deleted].map(|it| all.contains(&format!("{}/", it.id())));
+        assert_eq!(has, [true, false, false]);
+        assert_eq!(
+            voter.archive.uploaded_until(),
+            1,
+            "the backup is not current"
+        );
+    }
+}
