@@ -43,8 +43,7 @@ pub struct DataDirectory {
     pub(crate) encryption: Option<Encryption>,
     /// The node's shutdown token, set once it runs. Cancelling it aborts the writes that wait for free disk space.
     stop: Arc<OnceLock<CancellationToken>>,
-    /// The locked file. Closing it releases the lock.
-    _lock: DiskFile,
+    _lock: Lock,
 }
 
 /// The identity of a node, which never changes.
@@ -252,8 +251,7 @@ impl DataDirectory {
 #[derive(Debug)]
 pub struct StoppedDirectory {
     identity: Identity,
-    /// The locked file. Closing it releases the lock.
-    _lock: DiskFile,
+    _lock: Lock,
 }
 
 impl StoppedDirectory {
@@ -276,15 +274,27 @@ impl StoppedDirectory {
     }
 }
 
+/// A locked file.
+#[derive(Debug)]
+struct Lock(DiskFile);
+
+impl Drop for Lock {
+    /// Closing the file is not enough: a child process that is just starting shares it until its `exec`.
+    fn drop(&mut self) {
+        // If this fails, the lock ends with the file's last handle.
+        let _ = self.0.system_file().unlock();
+    }
+}
+
 /// Opens the lock file with `open`, and locks it.
 fn lock(
     directory: &DiskPath,
     open: fn(&DiskPath) -> io::Result<DiskFile>,
-) -> Result<DiskFile, DataDirectoryError> {
+) -> Result<Lock, DataDirectoryError> {
     let path = directory.join(LOCK);
     let file = open(&path).map_err(io_error("open", &path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => {
             let directory = directory.to_owned();
             Err(DataDirectoryError::InUse { directory })
@@ -440,6 +450,7 @@ mod tests {
             matches!(error, DataDirectoryError::InUse { .. }),
             "{error:?}"
         );
+        let _of_a_child = home._lock.0.system_file().try_clone().unwrap();
         drop(home);
         open(directory.path(), Role::Primary, "one").unwrap();
     }
