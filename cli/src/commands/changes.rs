@@ -98,6 +98,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     let mut consumer = Consumer {
         webhook: args.post.clone().map(webhook).transpose()?,
         file: (args.cursor_file.as_deref().map(CursorFile::open)).transpose()?,
+        open_tables: None,
         unsaved: None,
         net_end: None,
         save_at: Instant::now(),
@@ -130,6 +131,8 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
 struct Consumer {
     webhook: Option<Webhook>,
     file: Option<CursorFile>,
+    /// The tables that a stream without `--tables` has, if the token opens only some. A renewed token may open more.
+    open_tables: Option<Tables>,
     /// The cursor of the last output, if it is not saved yet.
     unsaved: Option<Cursor>,
     /// The bookmark at which the most recent net change (`--net`) ends.
@@ -147,6 +150,9 @@ impl Consumer {
             lines::end_partial_line().context("write to standard output")?;
         }
         let source = Source::connect(args).await?;
+        if self.file.is_some() && tables.is_none() {
+            self.open_tables = source.open_tables().await?;
+        }
         // If the last run stopped inside a `--net` range, finish it first. Use its saved end, as `--until now` has moved on.
         self.net_end = self.file.as_ref().and_then(CursorFile::net_end);
         if let (Some(end), Some(cursor)) = (self.net_end, self.saved_cursor()) {
@@ -165,7 +171,11 @@ impl Consumer {
             self.save()?;
             self.net_end = None;
         }
-        self.add_tables(&source, tables.as_ref()).await?;
+        self.add_tables(
+            &source,
+            self.open_tables.clone().or(tables.clone()).as_ref(),
+        )
+        .await?;
         if let (None, Some(path)) = (self.saved_cursor(), &args.cursor_file)
             && path.exists()
         {
@@ -229,7 +239,7 @@ impl Consumer {
         if !range.adds_tables {
             source.check_tables(range.tables.as_ref()).await?;
             if let Some(file) = &mut self.file {
-                file.save_tables(range.tables.clone())?;
+                file.save_tables(range.tables.clone().or(self.open_tables.clone()))?;
             }
         }
         let mut is_stale = false;

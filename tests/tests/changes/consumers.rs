@@ -544,6 +544,39 @@ async fn table_that_is_added_to_a_cursor_file_gets_its_rows_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn table_that_a_renewed_token_opens_gets_its_rows() {
+    let (key, folder) = (
+        tidemark_tests::SigningKey::generate(),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let keys = folder.path().join("keys");
+    std::fs::write(&keys, key.public_pem()).expect("write the key");
+    let words = [
+        "--token-key-file",
+        keys.to_str().expect("a path"),
+        "--token",
+        "root",
+    ];
+    let cluster = Cluster::with_flags(node_program(), &[], &words).await;
+    let api = cluster.primary.api().with_token(Some("root".to_owned()));
+    api.create("shop").await;
+    let fill = format!("{SCHEMA}; INSERT INTO other VALUES (1)");
+    api.query("shop", &fill).ok().await;
+    for (tables, changed) in [(json!(["t"]), "t"), (json!(["t", "other"]), "other other")] {
+        let rules = json!({ "shop": [{ "t": tables, "a": ["data_read"] }] });
+        let token = key.sign_with(&tidemark_tests::Claims::default(), &[("tables", rules)]);
+        let words =
+            format!("changes --since snapshot --until now --cursor-file cursor --token {token}");
+        let messages = batch(&cluster.primary, folder.path(), &words).await;
+        let changes = messages
+            .iter()
+            .flat_map(|it| it["changes"].as_array().expect("changes"));
+        let tables = Vec::from_iter(changes.filter_map(|it| it["table"].as_str()));
+        assert_eq!(tables.join(" "), changed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shell_watches_across_a_migration_and_refuses_a_wrong_query() {
     let (cluster, database, folder) = shop().await;
     let start = |text| {

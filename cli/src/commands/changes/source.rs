@@ -9,6 +9,7 @@ use tidemark_client::{
 };
 use tidemark_protocol::Bookmark;
 use tidemark_protocol::changes::{ChangesRequest, Format, Inside, Tables};
+use tidemark_protocol::table_rights::LISTING;
 
 use super::{Args, RawChange};
 use crate::output::named;
@@ -174,6 +175,20 @@ impl<'a> Source<'a> {
             .await
             .map_err(|error| self.explain(error));
         Ok(names.context("list the tables at the saved cursor")?.rows)
+    }
+
+    /// Returns the tables that the token may read, if it is limited to tables.
+    pub(super) async fn open_tables(&self) -> anyhow::Result<Option<Tables>> {
+        let session = self.database.session(SessionStart::Unconstrained);
+        let listed = session
+            .prepare(LISTING)
+            .all::<(String, String, String)>()
+            .await?;
+        let is_open = |it: &(_, String, String)| it.1 == "table" && it.2.contains("data_read");
+        let names = Vec::from_iter(listed.rows.into_iter().filter(is_open).map(|it| it.0));
+        Ok((!names.is_empty())
+            .then(|| Tables::new(names))
+            .transpose()?)
     }
 
     /// Fails if a table does not exist and the stream ends now, for good. Otherwise it warns, as the

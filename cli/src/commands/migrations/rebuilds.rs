@@ -19,14 +19,10 @@ use self::rehearsal::{Effects, rehearse, removal};
 use super::ledger::fail_if;
 use super::local::{read_schema, without_rows};
 
-/// drizzle-kit and Prisma write these comments into their rebuilds.
-const GENERATORS_MARKS: [&str; 2] = ["--> statement-breakpoint", "-- RedefineTables"];
-
 /// The check of one migration, for any number of databases.
 pub(crate) struct RebuildCheck {
     /// The statements that shape the schema, or `None` if none of them drops or renames a table.
     changes: Option<String>,
-    is_generated: bool,
     allows_harm: bool,
     /// The effects on each schema that was met so far.
     known: Mutex<HashMap<String, Effects>>,
@@ -52,7 +48,6 @@ impl RebuildCheck {
         let moves_table = removals.any(|(kind, ..)| kind == "table");
         Self {
             changes: moves_table.then(|| without_rows(sql)),
-            is_generated: GENERATORS_MARKS.iter().any(|it| sql.contains(it)),
             allows_harm,
             known: Mutex::default(),
         }
@@ -109,7 +104,7 @@ impl RebuildCheck {
         if let Some(known) = self.known.lock().get(&schema) {
             return Ok(known.clone());
         }
-        let (key, is_generated) = (schema.clone(), self.is_generated);
+        let key = schema.clone();
         let has_stake = |sql: &str| {
             let kind = |it: &str| {
                 tokens(it)
@@ -119,8 +114,7 @@ impl RebuildCheck {
             statements(sql).any(kind)
         };
         let has_stake = has_stake(&schema) || has_stake(&changes);
-        let rehearsed =
-            tokio::task::spawn_blocking(move || rehearse(schema, &changes, is_generated)).await?;
+        let rehearsed = tokio::task::spawn_blocking(move || rehearse(schema, &changes)).await?;
         let effects = rehearsed.unwrap_or_else(|error| Effects {
             failure: has_stake.then(|| format!("{error:#}")),
             ..Effects::default()

@@ -311,11 +311,8 @@ impl ColumnStats {
 
 /// Whether a numeric-looking cell may instead be a product code (`12E3`), an ordinal (`1.`) or an IP address.
 fn is_ambiguous_number(number: Number<'_>, text: &str) -> bool {
-    let is_scientific = |exponent: &str| {
-        number.fraction.is_some()
-            || exponent.starts_with(['-', '+'])
-            || matches!(number.whole.as_bytes(), [b'1'..=b'9']) && text.contains('e')
-    };
+    let is_scientific =
+        |exponent: &str| number.fraction.is_some() || exponent.starts_with(['-', '+']);
     number.whole.is_empty()
         || number.fraction == Some("")
         || !number.exponent.is_none_or(is_scientific)

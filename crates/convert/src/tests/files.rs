@@ -237,6 +237,7 @@ fn a_new_column_keeps_every_digit() {
     for (cells, rows, note) in [
         ("4e-7\n1E+03", "v:4e-7 v:1000.0", ""),
         ("12E3\n5", "v:'12E3' v:'5'", "as it is written"),
+        ("1e5\n12E3", "v:'1e5' v:'12E3'", "as it is written"),
         ("0.10000000000000001", "v:0.1", ""),
         (
             "0.12345678901234567890",

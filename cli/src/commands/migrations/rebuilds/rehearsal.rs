@@ -41,13 +41,7 @@ pub(super) fn removal(statement: &str) -> Option<(String, String, Option<String>
     }
 }
 
-/// `is_generated` says that drizzle-kit or Prisma wrote the file. They know the unique indexes that
-/// they have named, and give one up by leaving it out of a rebuild.
-pub(super) fn rehearse(
-    schema: String,
-    changes: &str,
-    is_generated: bool,
-) -> anyhow::Result<Effects> {
+pub(super) fn rehearse(schema: String, changes: &str) -> anyhow::Result<Effects> {
     let (mut script, mut moves) = (CREATE.to_owned(), Vec::new());
     for statement in statements(changes) {
         if let Some((kind, name, new)) = removal(statement) {
@@ -56,12 +50,10 @@ pub(super) fn rehearse(
             script += &format!(
                 "DELETE FROM tidemark_at_risk WHERE type = {} AND lower(name) = {old}; \
                  INSERT INTO tidemark_at_risk SELECT type, name, {old}, type = 'trigger' OR name IN ( \
-                         SELECT name FROM pragma_index_list({old}) WHERE \"unique\" \
-                         AND (partial OR NOT ({} AND (name GLOB '*_key' OR name GLOB '*_unique')))) FROM sqlite_schema \
+                         SELECT name FROM pragma_index_list({old}) WHERE \"unique\") FROM sqlite_schema \
                      WHERE type IN ('index', 'trigger') AND sql NOTNULL AND lower(tbl_name) = {old}; \
                  INSERT INTO tidemark_at_risk SELECT DISTINCT type, name, {heir}, affects_rows FROM tidemark_at_risk WHERE owner = {old};",
-                sql_literal(&kind),
-                u8::from(is_generated)
+                sql_literal(&kind)
             );
             moves.push((name, new));
         }

@@ -126,8 +126,8 @@ async fn a_unique_index_goes_only_on_purpose(project: &Project<'_>) {
         ("once", "", REBUILD, false),
         ("once", "", &dropped, true),
         ("note_body_unique", "", &by_hand, false),
-        ("note_body_unique", "", REBUILD, true),
-        ("note_body_key", "", &prisma, true),
+        ("note_body_unique", "", REBUILD, false),
+        ("note_body_key", "", &prisma, false),
         ("note_body_key", "WHERE id > 'a'", &prisma, false),
     ];
     for (at, (index, rows, sql, is_applied)) in cases.into_iter().enumerate() {
