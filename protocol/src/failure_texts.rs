@@ -67,11 +67,6 @@ pub fn replaced(cell: CellId) -> Failure {
     ))
 }
 
-/// Recognises [`replaced`].
-pub fn is_replaced(failure: &Failure) -> bool {
-    failure.message.contains("was recovered on other nodes")
-}
-
 /// Returns the error for another cell's history request that is malformed or comes from a newer version.
 pub fn malformed_history_request() -> Failure {
     Failure::unavailable("the question about the past is malformed")
@@ -175,6 +170,9 @@ pub fn why_check_drops_failed(message: &str) -> Option<&str> {
     Some(message.split_once(CHECK_DROPS_FAILED)?.1)
 }
 
+/// Begins the last sentence of the error for a double-quoted string, which says how to allow them.
+pub const DOUBLE_QUOTES_ADVICE: &str = " Only for old SQL whose strings are in double quotes, ";
+
 /// Adds the failed statement of a script to an error's message.
 pub fn with_location(message: &str, number: usize, line: usize, statement: &str) -> String {
     format!("{message}, in statement {number} on line {line}: {statement}")
@@ -189,8 +187,6 @@ pub fn split_location(text: &str) -> Option<(&str, usize, &str)> {
 
 /// The message for an unknown route.
 pub const UNKNOWN_ROUTE: &str = "No route for that URI";
-/// The error text with which older releases reject a relative time (`5m ago`) or an abbreviated bookmark.
-pub const UNKNOWN_TIME_FORMAT: &str = "is neither RFC 3339";
 
 #[cfg(test)]
 mod tests {
@@ -225,7 +221,7 @@ mod tests {
             "unavailable: cell {cell} was recovered on other nodes: stop its old voters, and send their clients and replicas \
              to the new ones"
         );
-        check(&replaced(cell), is_replaced, &released);
+        assert_eq!(format!("unavailable: {}", replaced(cell)), released);
         check(
             &malformed_history_request(),
             is_malformed_history_request,

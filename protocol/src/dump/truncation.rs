@@ -6,7 +6,7 @@ use crate::sql::{Verb, comment_closer, first_token, head, tokens};
 /// How many characters of a comment an error shows.
 const SHOWN_CHARS_MAX: usize = 40;
 
-/// Why SQL must not run.
+/// The SQL may be cut off, and so must not run.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages describe the variants.
 pub enum Incomplete {

@@ -178,7 +178,7 @@ pub(super) fn has_words(definition: &str, one: &str, next: &str) -> bool {
 fn without_codes(message: &str) -> &str {
     // No setting lets a named statement have a double-quoted string.
     let message = message
-        .split_once(" Only for old SQL")
+        .split_once(tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE)
         .map_or(message, |it| it.0);
     let message = message.split_once(": SQLITE_").map_or(message, |it| it.0);
     message

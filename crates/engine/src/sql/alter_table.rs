@@ -149,7 +149,7 @@ impl Alteration {
         for ((at, index), hash) in searched.into_iter().zip(hashes) {
             if table.values(&after, at, None)?.hash != hash {
                 let message = format!(
-                    "the statement would change values of {}.{} that the search index {index} has; drop the index first, and \
+                    "the statement would change values of {}.{} that the search index {index} may have; drop the index first, and \
                      create and rebuild it afterwards",
                     table.name, after.columns[at].name
                 );
@@ -327,7 +327,7 @@ impl Table<'_> {
         Ok(!self.pragma("table_info", name)?.is_empty())
     }
 
-    /// Returns each column that an FTS5 table has as external content, with that table's name.
+    /// Returns each column that an FTS5 table may have as external content, with that table's name. A view may show any column.
     fn searched_columns(self, definition: &Definition) -> Result<Vec<(usize, String)>, RunError> {
         let schema = self.qualified("sqlite_schema");
         let tables =
@@ -335,15 +335,24 @@ impl Table<'_> {
         let mut searched = Vec::new();
         for row in self.rows(&tables, &[])? {
             let index = text(&row[0]);
-            let content = external_content(&text(&row[1]));
-            if content.is_some_and(|it| it.eq_ignore_ascii_case(self.name)) {
-                for column in self.pragma("table_info", &index)? {
-                    let name = text(&column[1]);
-                    let at = definition
-                        .names()
-                        .position(|it| it.eq_ignore_ascii_case(&name));
-                    searched.extend(at.map(|at| (at, index.clone())));
-                }
+            let Some(content) = external_content(&text(&row[1])) else {
+                continue;
+            };
+            let view =
+                format!("SELECT 1 FROM {schema} WHERE type = 'view' AND name = ?1 COLLATE NOCASE");
+            let is_view = !self
+                .rows(&view, &[Value::Text(content.clone())])?
+                .is_empty();
+            if is_view || content.eq_ignore_ascii_case(self.name) {
+                let columns = self.pragma("table_info", &index)?;
+                let is_indexed = |name: &str| {
+                    columns
+                        .iter()
+                        .any(|it| text(&it[1]).eq_ignore_ascii_case(name))
+                };
+                let names = definition.names().enumerate();
+                let found = names.filter(|(_, name)| is_view || is_indexed(name));
+                searched.extend(found.map(|(at, _)| (at, index.clone())));
             }
         }
         Ok(searched)

@@ -7,6 +7,8 @@
 use std::ffi::CString;
 
 use tidemark_protocol::Rules;
+use tidemark_protocol::connection_state::FOREIGN_KEYS;
+use tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
 use super::errors::error_with_code;
@@ -135,8 +137,13 @@ impl Sql {
             Some(setting) => setting,
             None => *(run.double_quotes).insert(self.double_quotes().map_err(RunError::Storage)?),
         };
+        // A tool that rebuilds a table by separate calls has turned foreign keys off first.
+        let is_rebuild = run.lost_pragma.is_some() || self.settings.contains_key(FOREIGN_KEYS);
         let is_migration = self.work == Work::Migration
-            || (setting == DoubleQuotes::Unset && (facts.schema || self.work != Work::Ordinary));
+            || (setting == DoubleQuotes::Unset
+                && (facts.schema
+                    || self.work != Work::Ordinary
+                    || (is_rebuild && is_copy(prepared.sql()))));
         let mut words = facts.double_quoted.iter();
         let refused = match setting {
             DoubleQuotes::Refused => words.next(),
@@ -157,8 +164,8 @@ impl Sql {
         // The message begins like SQLite's own.
         let message = format!(
             "no such column: \"{word}\" - should this be a string literal in single-quotes? If it is meant as a column, correct the \
-             name, or add the column first. If you mean the text '{word}', write that. Only for old SQL whose strings are in \
-             double quotes, {remedy} PRAGMA double_quoted_strings = ON"
+             name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
+             {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
     }
@@ -211,6 +218,11 @@ impl Sql {
             _ => self.store_double_quotes(DoubleQuotes::Imported),
         }
     }
+}
+
+/// Whether a statement inserts the rows of a query.
+fn is_copy(sql: &str) -> bool {
+    head(sql).verb == Verb::Insert && tokens(sql).any(|it| it.depth == 0 && it.is("SELECT"))
 }
 
 fn has_word(sql: &str, word: &str) -> bool {

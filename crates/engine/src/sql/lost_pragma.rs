@@ -10,7 +10,7 @@ use super::errors::error_with_code;
 use super::table_rights::Watched;
 use crate::ffi::{Code, OpenedTable, Prepared};
 
-/// Where the PRAGMA was sent.
+/// The place at which the PRAGMA was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LostPragma {
     /// On another connection of the same token, as by a client that opens one for each statement.

@@ -68,13 +68,22 @@ fn values_that_a_search_index_has_do_not_change() {
     );
     let refused = node.refused(&format!("{ALTER} INTEGER"));
     assert!(
-        refused.contains("t.a that the search index f has"),
+        refused.contains("t.a that the search index f may have"),
         "{refused}"
     );
     node.commit("ALTER TABLE t ALTER COLUMN n TO n INTEGER");
     assert_eq!(node.read("SELECT a FROM f('007')").1.text(), "007");
     node.commit(&format!("DROP TABLE f; {ALTER} INTEGER"));
     assert_eq!(node.read(VALUES).1.text(), "7");
+
+    let mut node = with(
+        "CREATE TABLE t(n TEXT, a TEXT); INSERT INTO t VALUES ('01', '007'); CREATE VIEW v AS SELECT rowid AS id, a AS b FROM t;
+         CREATE VIRTUAL TABLE f USING fts5(b, content = v, content_rowid = id); INSERT INTO f(f) VALUES ('rebuild')",
+    );
+    assert!(
+        node.refused(&format!("{ALTER} INTEGER"))
+            .contains("search index f")
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Double-quoted strings. With a misspelt column, `DELETE … WHERE "deletedAt" IS NOT NULL` deletes every row.
 
-use tidemark_engine::{ExecuteError, ReadError};
-use tidemark_protocol::{Right, Rights, Rules};
+use tidemark_engine::{ExecuteError, ReadError, page_hash};
+use tidemark_protocol::{PAGE_SIZE, PageNo, Right, Rights, Rules};
 
 use crate::scripts::{import, try_import};
 use crate::support::{Node, Rows, soon, stamp, statement};
@@ -54,6 +54,34 @@ fn a_new_database_refuses_them_whatever_comes_first() {
         node.commit(table);
         check_read_is_refused(&node.reopen());
     }
+}
+
+#[test]
+fn a_database_of_an_earlier_release_refuses_them_in_a_rebuild() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE p(id); CREATE TABLE q(id, x); INSERT INTO p VALUES (1)");
+    let (mut snapshot, mut first) = (node.database.snapshot().unwrap(), [0; PAGE_SIZE]);
+    snapshot.page(PageNo(1), &mut first).unwrap();
+    first[48..52].fill(0);
+    let mut hashes = snapshot.known_hashes();
+    hashes[0] = page_hash(PageNo(1), &first);
+    drop(snapshot);
+    let read = |_, into: &mut _| {
+        *into = first;
+        Ok(())
+    };
+    let unset = node.owner.restore(&hashes, read, &stamp(), b"").unwrap();
+    node.owner
+        .apply_pending(unset.unwrap().header().next.seq)
+        .unwrap();
+
+    let copy = r#"INSERT INTO q SELECT id, "deletedAt" FROM p"#;
+    for first in ["PRAGMA foreign_keys = OFF", "CREATE TABLE r(x)"] {
+        let refused = node.refused(&format!("{first}; {copy}"));
+        assert!(refused.starts_with(REFUSAL), "{refused}");
+    }
+    node.commit(r#"PRAGMA foreign_keys = OFF; INSERT INTO q VALUES (2, "text")"#);
+    node.commit(copy);
 }
 
 #[test]
