@@ -3,9 +3,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tidemark_client::{Bookmark, Moment, MomentError, ShortBookmark};
-
-/// How far a node's clock may be ahead of this machine's.
-const CLOCK_SKEW_MS: u64 = 60_000;
+use tidemark_protocol::clock::SKEW_MAX_MS;
 
 /// Why a text names no point in a history.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -20,7 +18,7 @@ pub(crate) enum BadMoment {
 pub(crate) fn parse(text: &str) -> Result<Moment, BadMoment> {
     let moment = Moment::parse_in(text, &TimeZone::system())?;
     let now = Timestamp::now();
-    let latest_ms = now.as_millisecond().unsigned_abs() + CLOCK_SKEW_MS;
+    let latest_ms = now.as_millisecond().unsigned_abs() + SKEW_MAX_MS;
     if matches!(moment, Moment::Time(time_ms) if time_ms > latest_ms) {
         return Err(BadMoment::Future(text.to_owned(), local(&now.to_string())));
     }

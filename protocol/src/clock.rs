@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Two clocks agree if they differ by at most this many milliseconds.
 pub const TOLERANCE_MS: u64 = 1000;
+/// How far the clocks of a client and a node may differ, before one takes the other's present for the future.
+pub const SKEW_MAX_MS: u64 = 60_000;
 
 /// A voter's clocks at one instant, in milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

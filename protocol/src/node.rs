@@ -61,6 +61,8 @@ pub struct Call {
     /// The number of the [`Ticket`](crate::lease::Ticket) of the replica that forwarded the request. The response must then have the
     /// answer's bookmark, or a later one, in `x-d1-bookmark`.
     pub ticket: Option<u64>,
+    /// The caller may see no state that was replaced before this time, in milliseconds since 1970. With 0 it sees all.
+    pub since_ms: u64,
 }
 
 /// A request to run statements as one transaction.

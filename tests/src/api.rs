@@ -168,8 +168,17 @@ impl Api {
 
     /// Turns a database's drop protection off.
     pub async fn allow_drops(&self, database: &str) {
-        let path = Self::path(database);
-        let body = json!({ "drop_protection": false }).to_string();
+        self.edit(database, json!({ "drop_protection": false }))
+            .await;
+    }
+
+    /// Lets a node answer a database's reads from its own copy.
+    pub async fn allow_stale_reads(&self, database: &str) {
+        self.edit(database, json!({ "reads": "session" })).await;
+    }
+
+    async fn edit(&self, database: &str, settings: Value) {
+        let (path, body) = (Self::path(database), settings.to_string());
         let reply = self.send(Method::PATCH, &path, &[], body).await;
         let reply = reply.expect("an answer");
         assert_eq!(reply.status, 200, "{}", reply.text);

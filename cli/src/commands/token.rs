@@ -61,7 +61,7 @@ struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Database that may be read, with the past states in its history. Give a name, a UUID, or a pattern such as 'shop-*'.
+    /// Database that may be read. Give a name, a UUID, or a pattern such as 'shop-*'.
     /// With a table, as in shop:orders, only that is opened (repeat it, or separate by commas)
     #[arg(long, value_name = "DATABASE", value_delimiter = ',', value_parser = listed_database)]
     read: Vec<String>,
@@ -82,6 +82,10 @@ struct CreateArgs {
     /// ones stay closed
     #[arg(long, value_name = "DATABASE:TABLE", value_delimiter = ',', conflicts_with = "query", value_parser = tables::exception)]
     except: Vec<(String, String)>,
+
+    /// Also open the states from before the token is made, with the rows that were deleted since
+    #[arg(long, conflicts_with_all = ["query", "no_history"])]
+    history: bool,
 
     /// Open only the present state: no past states, restores, branches, streams of changes or embedded replicas
     #[arg(long, conflicts_with = "query")]
@@ -269,7 +273,8 @@ async fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
         );
     }
     let key = SigningKey::read(&args.key)?;
-    let now = SystemClock.unix_ms() / 1000;
+    let now_ms = SystemClock.unix_ms();
+    let now = now_ms / 1000;
     let id = random_hex();
     let claims = Claims {
         sub: args.name,
@@ -283,6 +288,7 @@ async fn create(args: CreateArgs) -> anyhow::Result<NewToken> {
         Some(query) => key.sign_query(&claims, query),
         None => {
             let mut members = Vec::from_iter(args.no_history.then(|| ("history", false.into())));
+            members.extend((!args.history && !args.no_history).then(|| ("since", now_ms.into())));
             members.extend(args.template.map(|name| ("template", name.into())));
             members.extend((!rules.is_empty()).then(|| ("tables", serde_json::json!(rules))));
             key.sign_with(&claims, &members)

@@ -81,6 +81,7 @@ pub use tools::export::{FileError, SqliteFile};
 pub use tools::inspect::{Depth, Inspection, Stored, check_file, inspect};
 pub use tools::integrity::CORRUPTION_ADVICE;
 pub use tools::layout::table_layout;
+pub use tools::unused_space::UnusedSpace;
 pub use tools::verify::{VERIFY_RATE, VERIFY_TIMEOUT, VerifyError};
 
 #[doc(no_inline)]

@@ -6,4 +6,5 @@ pub(crate) mod index_advice;
 pub(crate) mod inspect;
 pub(crate) mod integrity;
 pub(crate) mod layout;
+pub(crate) mod unused_space;
 pub(crate) mod verify;

@@ -41,6 +41,7 @@ impl Deadline {
             request,
             retry: None,
             ticket: None,
+            since_ms: 0,
         }
     }
 

@@ -37,7 +37,7 @@ use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput, TRANSACTION_BEGIN, TRANSACTION_END};
 use tidemark_protocol::{
     Bookmark, DatabaseId, Exported, Failure, FailureKind, Freshness, OnMiss, Operation,
-    ReadContract, Reads, headers,
+    ReadContract, headers,
 };
 use tidemark_router::forwarder::{Effect, is_outage};
 use tokio::sync::watch;
@@ -194,7 +194,7 @@ async fn catch_up(
         head.headers.contains_key(&BOOKMARK) || matches!(options.read, ReadContract::Bookmark(_));
     let database = gateway.names.resolve(name);
     let is_fresh = options.freshness == Freshness::Any
-        && database.is_some_and(|it| gateway.names.reads(it) != Reads::Session);
+        && database.is_some_and(|it| gateway.names.has_fresh_reads(it));
     if !has_bookmark {
         let database = database.filter(|_| !options.forwarded && !is_fresh);
         let cache = &gateway.bookmarks;

@@ -14,7 +14,7 @@ use tidemark_gateway::http::header::{AT_LEAST, BOOKMARK, WROTE};
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::{envelope, header};
 use tidemark_protocol::{
-    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, Reads, RequestId,
+    Bookmark, DatabaseId, Failure, FailureKind, Freshness, ReadContract, RequestId,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::trace;
@@ -317,9 +317,7 @@ impl Job<'_> {
         key: CacheKey,
         trusts_bookmarks: bool,
     ) -> ReadContract {
-        if options.freshness == Freshness::Any
-            && self.gateway.names.reads(database) != Reads::Session
-        {
+        if options.freshness == Freshness::Any && self.gateway.names.has_fresh_reads(database) {
             return ReadContract::Primary;
         }
         if options.forwarded || !trusts_bookmarks {

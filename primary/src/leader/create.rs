@@ -68,7 +68,7 @@ pub(crate) struct NewDatabase {
 /// Marks a database as being created by a request, until that request ends.
 pub(crate) struct Creation<'a> {
     resources: &'a LeaderResources,
-    database: LocalId,
+    pub(super) database: LocalId,
 }
 
 impl<'a> Creation<'a> {

@@ -6,7 +6,7 @@
 //!    recent transactions, or in the history. If neither has them, new generations begin and clients get all pages.
 //! 3. The catalogue records generations before they are sent to a client.
 //! 4. The pages are read from a snapshot of that state, while other requests continue. None is sent if the client
-//!    could not load that state's schema, so it keeps the state that it has.
+//!    could not load that state's schema, so it keeps the state that it has. Their unused space is blanked.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tidemark_archive::History;
 use tidemark_catalogue::registry::GenerationRange;
 use tidemark_catalogue::settings::{EMBEDDED, set_setting};
-use tidemark_engine::{EngineError, Snapshot};
+use tidemark_engine::{EngineError, Snapshot, UnusedSpace, genesis_position};
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, PullResult, PullTarget};
@@ -25,6 +25,7 @@ use tidemark_protocol::{
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
+use tokio::sync::OwnedMutexGuard;
 
 use super::Leader;
 use crate::failures::{not_leading, storage_failure};
@@ -100,7 +101,7 @@ impl Leader<'_> {
             .context
             .on_sql_thread(move || source.snapshot())
             .await?;
-        let mut snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
+        let snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
         let state = (snapshot.position(), snapshot.page_count());
         self.advance_log(&named, &mut log, state).await?;
         let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
@@ -114,9 +115,7 @@ impl Leader<'_> {
         let write = move || {
             // This keeps the files open.
             let _source = Arc::clone(handle.database());
-            let corrected = snapshot.corrected_groups();
-            let corrected = corrected.map_err(|error| storage_failure(&error, uuid))?;
-            let unreadable = snapshot.unreadable_in_clients(corrected);
+            let unreadable = snapshot.unreadable_in_clients();
             if let Some(cause) = unreadable.map_err(|error| Failure::internal(error.to_string()))? {
                 return Err(Failure::bad_request(format!(
                     "the embedded replica was not synced, because {cause}, and libSQL's clients would then fail or miss rows: \
@@ -132,6 +131,28 @@ impl Leader<'_> {
             let text = "the copy was broken off; begin again";
             Err(Failure::unavailable(text).retry_after(Duration::from_secs(1)))
         }
+    }
+
+    /// Has all pages sent to the clients again, before a restore. That uses free pages without writing them, and the clients have those
+    /// blank. No client syncs until the result is dropped.
+    pub(super) async fn forget_embedded_pages(
+        &self,
+        handle: &Arc<DatabaseHandle>,
+    ) -> Result<OwnedMutexGuard<Option<PageLog>>, Failure> {
+        let log = self.embedded.page_log(handle.id(), |_| true);
+        let mut log = log.lock_owned().await;
+        *log = None;
+        let catalogue = self.catalogue.require()?;
+        let name = catalogue.get(handle.id()).map(|it| it.name.clone());
+        if let Some(name) = name
+            && let Some(mut known) = catalogue.generations(&name)
+        {
+            known.since = genesis_position();
+            let (handle, term) = (Arc::clone(handle), self.term);
+            let named = NamedDatabase { name, handle, term };
+            self.record_generations(&named, known, None).await?;
+        }
+        Ok(log)
     }
 
     /// Brings a page log to a state with this position and page count. After a failure, the log is still valid.
@@ -248,6 +269,8 @@ impl Leader<'_> {
 /// Writes a reply from a snapshot. Returns false if the client is gone.
 fn write(mut from: Snapshot, reply: &Reply, output: DumpOutput) -> Result<bool, EngineError> {
     let pages = from.page_count();
+    let unused = UnusedSpace::find(pages, |page, into| from.page(page, into))?;
+    let mut read = |page, into: &mut _| from.page(page, into).map(|()| unused.blank(page, into));
     let mut pieces = Output {
         output,
         piece: Vec::new(),
@@ -257,7 +280,7 @@ fn write(mut from: Snapshot, reply: &Reply, output: DumpOutput) -> Result<bool, 
         Reply::Newest(_) => {}
         Reply::File => {
             for page in (1..=pages).map(PageNo) {
-                from.page(page, &mut image)?;
+                read(page, &mut image)?;
                 if !pieces.put(&[&image]) {
                     return Ok(false);
                 }
@@ -269,7 +292,7 @@ fn write(mut from: Snapshot, reply: &Reply, output: DumpOutput) -> Result<bool, 
         } => {
             let surplus = reply.iter().take(1).cycle().take(count - reply.len());
             for (before, page) in surplus.chain(reply).enumerate() {
-                from.page(*page, &mut image)?;
+                read(*page, &mut image)?;
                 let mut header = [0; FRAME_HEADER_BYTES];
                 header[..4].copy_from_slice(&page.0.to_be_bytes());
                 if before + 1 == *count {

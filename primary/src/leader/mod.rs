@@ -26,6 +26,7 @@ mod revert;
 mod start;
 mod template;
 mod undelete;
+mod visible_past;
 
 use std::collections::HashSet;
 use std::sync::Arc;

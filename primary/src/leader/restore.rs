@@ -8,7 +8,7 @@ use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
 use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::node::{Answer, HistoryList, HistoryQuery, Moment, Outcome, Restored};
+use tidemark_protocol::node::{Answer, Moment, Outcome, Restored};
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
 use tidemark_replication::read::export_failure;
 
@@ -29,18 +29,6 @@ impl Leader<'_> {
         let search = &mut Search::new(&*self.history, deadline);
         let found = self.history.find(&catalogue, &handle, moment, search);
         Ok(found.await?.bookmark(catalogue.bookmark_key()))
-    }
-
-    pub(crate) async fn list_history(
-        &self,
-        uuid: DatabaseId,
-        query: HistoryQuery,
-        deadline: Deadline,
-    ) -> Result<HistoryList, Failure> {
-        let (catalogue, handle) = self.open(uuid, deadline).await?;
-        self.history
-            .list(&catalogue, &handle, query, deadline)
-            .await
     }
 
     pub(crate) async fn export_past(
@@ -79,6 +67,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
         let (uuid, limit) = (request.database, request.time_max());
+        self.check_visible(uuid, past, request.call).await?;
         let (catalogue, handle, found) = self.find_past(uuid, past, deadline).await?;
         let database = handle.id();
         let state = self.history.open(&handle, &found, deadline).await?;
@@ -172,6 +161,7 @@ impl Leader<'_> {
         }
         // The writer compares the page hashes with its newest state, so writes that arrive meanwhile are undone too.
         let state = within(deadline, self.history.pages(&handle, &found, deadline)).await??;
+        let _syncing = within(deadline, self.forget_embedded_pages(&handle)).await??;
         let deadline = commit_deadline(deadline, state.fetched_count());
         let previous = move |position| name(position).text().to_vec();
         let written = handle.restore(state, if_newest, previous, Some(call), self.term, deadline);

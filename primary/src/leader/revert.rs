@@ -14,6 +14,7 @@ use tidemark_protocol::{Bookmark, Call, DatabaseId, Failure, FailureKind, Value}
 use tidemark_revert::{Report, Request, Resources, Revert};
 
 use super::restore::progress_callback;
+use super::visible_past::{is_visible, too_early};
 use super::{Leader, LeaderError, Pending};
 use crate::catalogue::read_rows;
 use crate::failures::{read_failure, within};
@@ -81,7 +82,7 @@ impl Leader<'_> {
         let _permit = self.databases.begin_export()?;
         // Dropping this future drops the progress counter, which cancels the SQL thread's work.
         let progress = Arc::new(AtomicU64::new(0));
-        let prepared = self.prepare_revert((&catalogue, &handle), request, &progress, deadline);
+        let prepared = self.prepare_revert((&catalogue, &handle), request, &progress, call);
         let prepared =
             with_stall_timeout(deadline, || progress.load(Ordering::Relaxed), prepared).await;
         // Even a refusal goes through the writer. This may be a retry, whose first try has made the revert impossible.
@@ -101,12 +102,16 @@ impl Leader<'_> {
         (catalogue, handle): (&Catalogue, &Arc<DatabaseHandle>),
         request: RevertRequest,
         progress: &Arc<AtomicU64>,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<Revert, Failure> {
+        let deadline = Deadline::of(&call);
         let (uuid, find) = (handle.uuid(), |name| {
             self.find_transaction(catalogue, handle, name, deadline)
         });
         let first = find(&request.transaction).await?;
+        if !is_visible(&first.time, call) {
+            return Err(too_early(call));
+        }
         let last = match &request.through {
             Some(through) => find(through).await?.bookmark,
             None => first.bookmark,

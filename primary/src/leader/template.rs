@@ -4,13 +4,16 @@
 //! migrates the template first, and then lists the databases to migrate, including reserved names. So the copy either starts with the
 //! migration, or is in that list.
 //!
-//! The content always goes through the Raft log, so the copy's history does not depend on the template's.
+//! The content always goes through the Raft log, so the copy's history does not depend on the template's. It has nothing of
+//! the rows that were deleted in the template: see [`deleted_rows`].
+
+mod deleted_rows;
 
 use std::collections::HashSet;
 
 use parking_lot::Mutex;
 use tidemark_cells::name_exists;
-use tidemark_history::PastPages;
+use tidemark_history::PastState;
 use tidemark_host::{Deadline, poll_until};
 use tidemark_moves::past::Search;
 use tidemark_protocol::attributes::DatabaseAccess;
@@ -101,8 +104,9 @@ impl Leader<'_> {
             )));
         }
         let mut statements = Vec::new();
-        if let Some((origin, pages)) = content {
-            let written = self.write_content(reserved.database(), origin, pages, deadline);
+        if let Some(content) = content {
+            let written =
+                self.write_without_deleted_rows(reserved.database(), &create, content, deadline);
             statements.extend(written.await.map_err(not_created)?);
         }
         self.finish(reserved, &from.name, request, statements, false)
@@ -172,7 +176,7 @@ impl Leader<'_> {
         &self,
         Template { cell, entry }: &Template,
         deadline: Deadline,
-    ) -> Result<Option<(Origin, PastPages)>, Failure> {
+    ) -> Result<Option<(Origin, PastState)>, Failure> {
         let read = async {
             let search = Search::new(&*self.history, step_deadline(deadline));
             let found = search.newest(*cell, entry.uuid).await?;
@@ -187,7 +191,7 @@ impl Leader<'_> {
                 );
                 return Err(Failure::too_large(text));
             }
-            Ok(Some((Origin { database, position }, state.pages().clone())))
+            Ok(Some((Origin { database, position }, state)))
         };
         let read: Result<_, Failure> = within(deadline, read).await?;
         sabotage::wait_after_template().await;

@@ -8,10 +8,11 @@ use tidemark_catalogue::settings::{FORMER, FormerIdentity, ORIGIN, remove_settin
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::DatabaseInfo;
-use tidemark_protocol::{Call, DatabaseId, Failure, Reads, RequestId, Statement};
+use tidemark_protocol::{Call, DatabaseId, Failure, Reads, Statement};
 
 use super::Leader;
 use super::create::{NewDatabase, Plan, with_settings_of};
+use super::visible_past::too_early;
 use crate::failures::within;
 use crate::stall_timeout::step_deadline;
 
@@ -26,7 +27,7 @@ impl Leader<'_> {
         call: Call,
     ) -> Result<DatabaseInfo, Failure> {
         let deadline = Deadline::of(&call);
-        let plan = self.plan_undelete(uuid, name, call.request);
+        let plan = self.plan_undelete(uuid, name, call);
         let plan = within(step_deadline(deadline), plan).await??;
         self.execute_plan(plan, deadline).await
     }
@@ -35,9 +36,9 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         name: Option<String>,
-        request: Option<RequestId>,
+        call: Call,
     ) -> Result<Plan, Failure> {
-        let catalogue = self.catalogue.require()?;
+        let (catalogue, request) = (self.catalogue.require()?, call.request);
         // As in D1, undeleting a database that is not deleted succeeds, unless that would rename it.
         if let Some(entry) = catalogue.owned(catalogue.local(uuid)) {
             if name.is_some_and(|name| name != entry.name) {
@@ -49,6 +50,9 @@ impl Leader<'_> {
             return self.describe_with_size(entry).await.map(Plan::Done);
         }
         let deleted = self.history.find_deletion_by_uuid(uuid).await?;
+        if deleted.deleted_ms < call.since_ms {
+            return Err(too_early(call));
+        }
         let (database, entry) = (deleted.entry.id, deleted.entry);
         let name = name.unwrap_or_else(|| entry.final_name().to_owned());
         // A repeated undeletion finds the database under its new UUID.

@@ -40,6 +40,7 @@ impl Admin for Primary {
                 | Operation::Restore(..)
                 | Operation::Move(_, MoveAction::Start(_) | MoveAction::Cancel)
         );
+        let past_states = operation.past_states();
         let work = match self.dispatch(call, operation) {
             Work::AtAnyNode(work) => return work.await,
             Work::AtLeader(work) => work,
@@ -50,7 +51,13 @@ impl Admin for Primary {
             false => self.confirmed_leader(deadline).await?,
         };
         let request = call.request.filter(|_| stores_answer);
-        let pending = match leader.check_not_answered(request).await {
+        let checks = async {
+            for (database, at) in past_states {
+                within(deadline, leader.check_visible(database, at, call)).await??;
+            }
+            leader.check_not_answered(request).await
+        };
+        let pending = match Box::pin(checks).await {
             Ok(()) => work(leader).await,
             Err(failure) => Pending::unconfirmed(Err(failure)),
         };
@@ -107,7 +114,7 @@ impl Primary {
                 within(deadline, leader.bookmark_at(id, at, deadline)).await?
             }),
             Operation::History(id, query) => read(move |leader| async move {
-                within(deadline, leader.list_history(id, query, deadline)).await?
+                within(deadline, leader.list_history(id, query, call)).await?
             }),
             Operation::Preview(id, to) => read(move |leader| async move {
                 within(deadline, leader.preview(id, to, deadline)).await?

@@ -173,6 +173,11 @@ pub trait Names: Send + Sync {
         Reads::Session
     }
 
+    /// Whether a read that asks for nothing else must see every acknowledged write.
+    fn has_fresh_reads(&self, database: DatabaseId) -> bool {
+        self.reads(database) != Reads::Session
+    }
+
     /// Looks up in memory whether the last call of [`Sql::note_foreign_keys`] for this token has turned them off.
     fn has_foreign_keys_off(&self, database: DatabaseId, token: TokenTag) -> bool {
         let _ = (database, token);

@@ -68,6 +68,11 @@ pub(crate) fn for_table(table: &str) -> String {
     sign(&json!({ "tidemark": { "tables": { "*": [{ "t": [table], "a": ["data_read"] }] } } }))
 }
 
+/// Returns a token that was made after every write of the run, in the year 2100.
+pub(crate) fn of_a_latecomer() -> String {
+    sign(&json!({ "tidemark": { "read": ["*"], "since": 4_102_444_800_000_u64 } }))
+}
+
 /// Returns a token whose first use creates `database` from `template`.
 pub(crate) fn with_template(database: &str, template: &str) -> String {
     sign(&json!({ "tidemark": { "write": [database], "template": template } }))

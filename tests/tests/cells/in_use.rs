@@ -194,6 +194,26 @@ impl EmbeddedReplica {
     }
 }
 
+/// The client gets free pages blank, and a restore uses them again without writing them.
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_replica_gets_the_pages_that_a_restore_brings_back() {
+    let cluster = Cells::start(node_program(), &TWO[..1]).await;
+    cluster.create("shop", 0).await;
+    let (node, api) = (&cluster.voters[0][0], cluster.api(0).await);
+    let fill = "CREATE TABLE t AS SELECT 'row-' || value FROM generate_series(1, 5000)";
+    let full = api.query("shop", fill).ok().await.bookmark();
+    api.query("shop", "DROP TABLE t").ok().await;
+    let mut replica = EmbeddedReplica::open(node).await;
+    assert!(!contains(&replica.file, b"row-"));
+
+    let path = tidemark_tests::Api::path(&format!("shop/time_travel/restore?bookmark={full}"));
+    let restored = api.send(reqwest::Method::POST, &path, &[], "").await;
+    assert_eq!(restored.expect("an answer").status, 200);
+    replica.sync().await;
+    assert!(contains(&replica.file, b"row-2500"));
+    assert!(replica.file == EmbeddedReplica::open(node).await.file);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded_replica_follows_a_database_there_and_back() {
     let cluster = Cells::start(node_program(), TWO).await;

@@ -7,6 +7,7 @@
 
 mod column;
 mod nodes;
+mod past;
 mod restrictions;
 mod site;
 mod tables;
@@ -31,6 +32,7 @@ const AT_ONCE: usize = 8;
 enum Rule {
     Rights,
     Tables,
+    Past,
     ReadOnly,
     Suspension,
     DoubleQuotes,
@@ -61,6 +63,8 @@ impl Rule {
         match self {
             Self::Rights | Self::ReadOnly | Self::Audit => None,
             _ if kind == Open || kind == Refusal => Some("it does nothing with a database"),
+            Self::Past if ["user", "link"].contains(&needs) => Some("it takes no signed token"),
+            Self::Past => None,
             Self::Tables if needs == "user" => Some("an app's user runs only named statements"),
             Self::Suspension if needs.contains("administer") => Some("an administrator is exempt"),
             Self::Suspension | Self::Tables if needs == "link" => {

@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tidemark_protocol::crc::MessageCrc;
 use tidemark_protocol::live::ETag;
-use tidemark_tests::{Api, Cells, Claims, Node, QueryClaim, QueryTokens, Reply, program, wait};
+use tidemark_tests::{Cells, Claims, Node, QueryClaim, QueryTokens, Reply, program, wait};
 
 use crate::node_program;
 
@@ -338,10 +338,8 @@ async fn long_poll_follows_a_move_and_reads_fetch_a_copy_on_demand() {
     let mut cells = Cells::start(node_program(), &[("ENAM", 1), ("WEUR", 1)]).await;
     cells.add_replica("APAC", 0, &["--copies", "asked"]).await;
     cells.create("shop", 0).await;
-    let (database, session) = (Api::path("shop"), r#"{"reads":"session"}"#);
     let home = cells.api(0).await;
-    let edited = home.send(Method::PATCH, &database, &[], session).await;
-    assert_eq!(edited.expect("an answer").status, 200);
+    home.allow_stale_reads("shop").await;
     let (source, replica) = (&cells.voters[0][0], &cells.replicas[0]);
     source
         .api()

@@ -7,6 +7,7 @@ mod bad_input;
 mod closed;
 mod contracts;
 mod data_set;
+mod deleted_rows;
 mod dev;
 mod erasure;
 mod examples;

@@ -5,7 +5,7 @@
 //! has it, for one database and a limited time.
 
 use axum::response::Response;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use tidemark_gateway::access::{Claims, SigningKey};
 use tidemark_protocol::d1::invalid_property;
@@ -15,16 +15,21 @@ use tidemark_router::forwarder::Effect;
 
 use super::databases::refuse_unsupported;
 use super::{Call, refuse, success, unsupported};
+use crate::databases::flag;
 
 /// The body of a request for a token.
 #[derive(Deserialize)]
 struct TokenRequest {
     #[serde(default)]
-    permissions: Value,
-    #[serde(default)]
+    permissions: Option<Map<String, Value>>,
+    #[serde(default, deserialize_with = "not_null")]
     fine_grained_permissions: Option<Vec<TableRule>>,
     #[serde(flatten)]
     others: Map<String, Value>,
+}
+
+fn not_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<TableRule>>, D::Error> {
+    Vec::deserialize(from).map(Some)
 }
 
 impl Call<'_> {
@@ -56,22 +61,29 @@ impl Call<'_> {
         refuse_unsupported(&asked.others)?;
         let mut parameters =
             form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
-        if let Some((name, _)) =
-            parameters.find(|(name, _)| !["expiration", "authorization"].contains(&&**name))
+        if let Some((name, _)) = parameters
+            .find(|(name, _)| !["expiration", "authorization", "history"].contains(&&**name))
         {
             return Err(unsupported(
                 &format!("the parameter '{name}'"),
-                "a token takes expiration and authorization",
+                "a token takes expiration, authorization and history",
             ));
         }
-        if asked.permissions["read_attach"]["databases"]
-            .get(0)
-            .is_some()
+        let mut permissions = asked.permissions.into_iter().flatten();
+        if let Some((name, _)) =
+            permissions.find(|(name, it)| name != "read_attach" || it["databases"].get(0).is_some())
         {
-            return Err(unsupported(
-                "the permission read_attach",
-                "there is no ATTACH",
-            ));
+            let advice =
+                "there is no ATTACH, and rules for tables belong in fine_grained_permissions";
+            return Err(unsupported(&format!("the permission {name}"), advice));
+        }
+        if asked
+            .fine_grained_permissions
+            .as_ref()
+            .is_some_and(Vec::is_empty)
+        {
+            let reason = "an empty list allows nothing: leave it out to allow all tables";
+            return Err(invalid_property("fine_grained_permissions", reason));
         }
         let rights: &[Right] = match self.parameter("authorization").as_deref() {
             None | Some("full-access") => &[Right::Schema],
@@ -99,7 +111,8 @@ impl Call<'_> {
             rule.actions
                 .retain(|it| Rights::from(rights[0]).has(it.right()));
         }
-        let now = self.gateway.environment.clock.unix_ms() / 1000;
+        let now_ms = self.gateway.environment.clock.unix_ms();
+        let now = now_ms / 1000;
         let expires = self.lifetime()?.map(|seconds| now.saturating_add(seconds));
         let database = match database {
             Some(name) => Some(self.find(name).await?),
@@ -119,6 +132,11 @@ impl Call<'_> {
         {
             members.push(("history", json!(false)));
         }
+        let since_ms = match flag("history", self.parameter("history").as_deref())? {
+            true => self.caller.since_ms(),
+            false => self.caller.since_ms().max(now_ms),
+        };
+        members.extend((since_ms > 0).then(|| ("since", json!(since_ms))));
         let id = self.gateway.forwarder.new_request_id().to_string();
         let granted = named.map_or("*".to_owned(), |(uuid, _)| uuid.to_string());
         let whole = if rules.is_empty() { rights } else { &[] };

@@ -165,8 +165,8 @@ pub(crate) async fn export(call: Call<'_>, body: axum::body::Body) -> Reply {
             end: Some(Ok(file)),
             ..
         }) = &status
-            && file.is_past
-            && let Err(failure) = caller.check_history("the export of a past state")
+            && let Some(since_ms) = file.past_since_ms
+            && let Err(failure) = caller.check_history_since(since_ms, "the export of a past state")
         {
             return envelope::failure(&failure);
         }
@@ -260,7 +260,7 @@ async fn run(
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
-    let (format, is_past) = (output.format, content.past.is_some());
+    let (format, past_since_ms) = (output.format, content.past.map(|_| caller.since_ms()));
     let conversion = Conversion::FromSql(output);
     let written = write(gateway, caller, database, content, job, Arc::clone(&permit));
     let outcome = async {
@@ -302,7 +302,7 @@ async fn run(
             Ok(ExportFile {
                 name,
                 secret,
-                is_past,
+                past_since_ms,
             })
         }
         Err(failure) => {

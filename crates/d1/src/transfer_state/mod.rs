@@ -33,8 +33,8 @@ pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(600);
 pub(crate) struct ExportFile {
     pub(crate) name: String,
     pub(crate) secret: Secret,
-    /// Whether the file is the export of a past state.
-    pub(crate) is_past: bool,
+    /// For the export of a past state: how far back the token that has asked for it may see.
+    pub(crate) past_since_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize)]

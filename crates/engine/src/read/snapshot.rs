@@ -60,19 +60,18 @@ impl Snapshot {
         self.read(page, into)
     }
 
-    /// Returns a bit for each group of SQL functions whose corrected results the database's expressions store.
-    pub fn corrected_groups(&mut self) -> Result<u16, EngineError> {
+    /// Returns the header's two bytes on corrected results. The second has a bit for each group of SQL functions whose corrected
+    /// results the database's expressions store.
+    pub(crate) fn corrected_results(&self) -> Result<[u8; 2], EngineError> {
         let mut first = [0; PAGE_SIZE];
-        self.page(PageNo(1), &mut first)?;
-        Ok(first[ONCE_CORRECTED_BYTE + 1].into())
+        self.read(PageNo(1), &mut first)?;
+        Ok([first[ONCE_CORRECTED_BYTE], first[ONCE_CORRECTED_BYTE + 1]])
     }
 
     /// Whether the database stores corrected results of SQL functions, or did so in a state that a restore may bring back. A release
     /// before 0.4.0 could damage such a database by writing to it.
     pub fn stores_corrected_results(&mut self) -> Result<bool, EngineError> {
-        let mut first = [0; PAGE_SIZE];
-        self.page(PageNo(1), &mut first)?;
-        Ok(first[ONCE_CORRECTED_BYTE] & ONCE_CORRECTED_BIT != 0)
+        Ok(self.corrected_results()?[0] & ONCE_CORRECTED_BIT != 0)
     }
 
     /// Reads a page as the files have it, even a damaged one. Only for callers that compare it with a hash themselves.

@@ -19,12 +19,15 @@ const NOT_DETERMINISTIC: [&str; 27] = [
 const COMPUTED_OTHERWISE: u16 = 1 | 64;
 
 impl Snapshot {
-    /// Says which definition libSQL's clients cannot load, if there is one, and why. `corrected` are its
-    /// [`Self::corrected_groups`].
-    pub fn unreadable_in_clients(
-        &self,
-        corrected: u16,
-    ) -> Result<Option<String>, tidemark_rows::Error> {
+    /// Says which definition libSQL's clients cannot load, if there is one, and why.
+    pub fn unreadable_in_clients(&self) -> Result<Option<String>, tidemark_rows::Error> {
+        let corrected = self
+            .corrected_results()
+            .map_err(|error| tidemark_rows::Error::Read {
+                page: tidemark_protocol::PageNo(1),
+                source: std::io::Error::other(error),
+            })?[1]
+            .into();
         let mut found = None;
         self.read_schema(usize::MAX, &mut |row| {
             if found.is_none() && !row.is_virtual_table {

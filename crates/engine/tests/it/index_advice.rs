@@ -265,9 +265,7 @@ fn a_definition_that_an_embedded_replica_cannot_load_is_named() {
     for (sql, expected) in cases {
         let mut node = Node::new();
         node.commit(&format!("CREATE TABLE log(a, b, UNIQUE (a, b)); {sql}"));
-        let mut snapshot = node.database.snapshot().unwrap();
-        let corrected = snapshot.corrected_groups().unwrap();
-        let found = snapshot.unreadable_in_clients(corrected);
+        let found = node.database.snapshot().unwrap().unreadable_in_clients();
         assert_eq!(found.unwrap().as_deref(), expected, "{sql}");
     }
 }

@@ -218,7 +218,18 @@ impl Caller<'_> {
         deadline: Deadline,
         request: Option<RequestId>,
     ) -> Call {
-        deadline.call(self.rights(database), request)
+        Call {
+            since_ms: self.since_ms(),
+            ..deadline.call(self.rights(database), request)
+        }
+    }
+
+    /// See [`Call::since_ms`].
+    pub fn since_ms(&self) -> u64 {
+        match &self.permissions {
+            Ok(Permissions::Granted(grants)) => grants.since_ms,
+            Ok(Permissions::All) | Err(_) => 0,
+        }
     }
 
     pub fn rights(&self, database: DatabaseId) -> Rights {
@@ -344,6 +355,15 @@ impl Caller<'_> {
             Ok(Permissions::Granted(grants)) if grants.allows_history => Ok(()),
             Ok(Permissions::Granted(_)) | Err(_) => Err(self.refuse(history_denied(what), || None)),
         }
+    }
+
+    /// Like [`Self::check_history`], for a state that may be as old as `since_ms`.
+    pub fn check_history_since(&self, since_ms: u64, what: &str) -> Result<(), Failure> {
+        if since_ms >= self.since_ms() {
+            return self.check_history(what);
+        }
+        let text = format!("The token is newer than the one that has asked for {what}");
+        Err(self.refuse(Failure::new(FailureKind::Forbidden, text), || None))
     }
 
     /// Fails if a read requests a past state, and the token may not read history.

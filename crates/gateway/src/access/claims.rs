@@ -4,6 +4,7 @@
 //! used instead. It maps each permission to database names or patterns. Unknown members make the token invalid. Its options are:
 //!
 //! - `"history": false`: the token cannot read past states.
+//! - `"since"`: the token cannot read the states that were replaced before this time, in milliseconds since 1970.
 //! - `"template"`: the token's databases are created from this template on first use.
 //! - `"generation"`: the token stops working when its database's tokens are rotated past this number.
 //! - `"tables"`: maps database names or patterns to rules for their tables, in the form of Turso's claim `perm`.
@@ -18,6 +19,7 @@ use tidemark_protocol::table_rights::TableRule;
 use tidemark_protocol::{DatabaseId, Right, Rights, TableAction, TableRights};
 
 use super::Owner;
+use super::misplaced_rights::check_rights_are_in_place;
 use super::query_claim::QueryGrant;
 
 /// A pattern matches UUIDs only if it has this many hex digits. A shorter one, such as `*db*`, would match by chance.
@@ -107,6 +109,7 @@ pub(crate) struct PresentedClaims {
 struct OwnClaim {
     query: Option<serde_json::Value>,
     history: Option<bool>,
+    since: Option<u64>,
     template: Option<String>,
     generation: Option<u32>,
     #[serde(default)]
@@ -152,6 +155,8 @@ pub(crate) struct Grants {
     pub(super) table_tag: Option<Owner>,
     /// Whether the token may also read past states.
     pub(super) allows_history: bool,
+    /// See [`tidemark_protocol::Call::since_ms`].
+    pub(super) since_ms: u64,
     /// The template from which the token's databases are created on first use.
     pub(super) template: Option<String>,
     /// The token has no permissions on a database whose tokens were rotated more often than this.
@@ -170,6 +175,12 @@ pub(super) enum Databases {
 }
 
 impl PresentedClaims {
+    /// Reads the claims of a token. Fails if it would get more than its issuer may have meant.
+    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+        check_rights_are_in_place(&serde_json::from_slice(json).map_err(|it| it.to_string())?)?;
+        serde_json::from_slice(json).map_err(|it| it.to_string())
+    }
+
     /// Returns an identity that survives renewal of the token: its issuer and subject or, without a subject, all claims except the times.
     pub(crate) fn owner(&self) -> Owner {
         let identity = match self.sub.as_deref() {
@@ -181,6 +192,7 @@ impl PresentedClaims {
                 let others: Vec<_> = others.collect();
                 let grants = Grants {
                     issued_ms: 0,
+                    since_ms: 0,
                     ..self.grants()
                 };
                 let allowed = (grants, self.query());
@@ -255,6 +267,11 @@ impl PresentedClaims {
             rights,
             tables,
             allows_history: history.unwrap_or(true),
+            since_ms: self
+                .tidemark
+                .as_ref()
+                .and_then(|own| own.since)
+                .unwrap_or(0),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
             generation: self.tidemark.as_ref().and_then(|own| own.generation),
             app: None,
@@ -313,6 +330,7 @@ impl Grants {
             rights: vec![(Databases::Named(database.to_string()), Right::Read.into())],
             // Allows cached results of past states. The GET handler itself refuses to compute uncached ones.
             allows_history: true,
+            since_ms: 0,
             template: None,
             tables: Vec::new(),
             table_tag: None,
@@ -331,6 +349,7 @@ impl Grants {
         Self {
             rights: vec![(Databases::Named(user.database.clone()), right.into())],
             allows_history: false,
+            since_ms: 0,
             template: template.map(str::to_owned),
             tables: Vec::new(),
             table_tag: None,

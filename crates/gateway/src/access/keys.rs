@@ -116,7 +116,7 @@ impl TokenKeys {
             )));
         }
         let claims = self.0.iter().find_map(|key| token.verify(key, algorithm));
-        serde_json::from_slice(claims.ok_or_else(unauthenticated)?).map_err(|error| {
+        PresentedClaims::parse(claims.ok_or_else(unauthenticated)?).map_err(|error| {
             refused(format!(
                 "Authentication error: this node cannot read the token's claims: {error}"
             ))

@@ -15,6 +15,7 @@ mod claims;
 mod credential;
 mod keyring;
 mod keys;
+mod misplaced_rights;
 mod query_claim;
 mod rate_limit;
 mod required_right;

@@ -22,7 +22,7 @@ use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::usage;
 use tidemark_protocol::live::{Precondition, ReadOutcome};
 use tidemark_protocol::{
-    DatabaseId, Executed, Failure, FailureKind, ReadContract, Reads, RequestId, Right,
+    DatabaseId, Executed, Failure, FailureKind, ReadContract, RequestId, Right,
 };
 use tidemark_router::forwarder::{Effect, Outgoing};
 use tidemark_router::outcome::await_outcome;
@@ -94,7 +94,7 @@ impl Routable for Call<'_> {
         self.caller.check(database, Right::Read)?;
         self.caller.check_rate(database)?;
         let mut options = *options;
-        if self.is_plain_read && gateway.names.reads(database) != Reads::Session {
+        if self.is_plain_read && gateway.names.has_fresh_reads(database) {
             options.read = ReadContract::Primary;
         }
         let options = &options;

@@ -7,17 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tidemark_gateway::access::Credential;
+use tidemark_gateway::http::options::RequestOptions;
 use tidemark_gateway::http::paths::{NamePath, check_database, parse_query, variables};
 use tidemark_gateway::http::sockets::SUBSCRIBER_BYTES;
 use tidemark_gateway::metrics::Route;
 use tidemark_protocol::changes::{ChangeStream, ChangesRequest, Format, Item, OpenOutcome, Since};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure};
+use tidemark_protocol::{Bookmark, DatabaseId, Failure, Moment, Operation};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -92,6 +94,8 @@ struct StreamSpec {
     credential: Credential,
     /// The bookmark from which this node can serve the stream itself instead of relaying it.
     local_from: Arc<Mutex<Option<Bookmark>>>,
+    /// A source has accepted the request, so the token may see the states that it names.
+    was_accepted: bool,
 }
 
 impl OpenSource for StreamSpec {
@@ -110,6 +114,24 @@ impl OpenSource for StreamSpec {
         let mut request = self.request.clone();
         let caller = gateway.caller_of(Route::Changes, &self.credential);
         request.tables = caller.changed_tables(database, request.tables)?;
+        let start = match request.since {
+            Since::Now | Since::Snapshot => None,
+            Since::Cursor(cursor) => Some(Moment::Bookmark(cursor.bookmark)),
+            Since::Moment(moment) => Some(moment),
+        };
+        let (since_ms, now_ms) = (caller.since_ms(), gateway.environment.clock.unix_ms());
+        for state in start.into_iter().chain(request.until.map(Moment::Bookmark)) {
+            if since_ms == 0 || self.was_accepted || state.time_ms(now_ms) > Some(since_ms) {
+                continue;
+            }
+            // Only the leader knows whether the token may see a past state.
+            if gateway.health.upstream().is_some() {
+                return Ok(None);
+            }
+            let options = RequestOptions::read(&HeaderMap::new())?;
+            let found = caller.ask(Operation::BookmarkAt(database, state), &options);
+            let _: Bookmark = found.await?;
+        }
         Ok(match changes.open(database, request).await? {
             OpenOutcome::Stream(stream) => Some(stream),
             OpenOutcome::Forward(forward) => {
@@ -159,6 +181,7 @@ impl Consumer {
                 request,
                 credential: credential.clone(),
                 local_from,
+                was_accepted: false,
             },
             source: None,
             registration: Registration::new(gateway, credential, &database, &end_signal)?,
@@ -200,6 +223,7 @@ impl Consumer {
 
     /// Waits for one event of the source, or of the search for one.
     async fn step(&mut self) -> Result<Option<Message>, Failure> {
+        self.spec.was_accepted |= self.source.is_some();
         self.throttle.wait().await?;
         if let Some(database) = self.should_try_local()
             && let Ok(Some(message)) =

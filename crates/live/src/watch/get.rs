@@ -28,8 +28,7 @@ use tidemark_protocol::d1::invalid_property;
 use tidemark_protocol::live::{Body, ETag, Read, ReadAnswer, ReadOutcome};
 use tidemark_protocol::sql::only_reads;
 use tidemark_protocol::{
-    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, Reads, RequestId,
-    headers,
+    DatabaseId, Executed, Failure, FailureKind, Freshness, Moment, ReadContract, RequestId, headers,
 };
 use tidemark_router::forwarder::Outgoing;
 use tidemark_router::trace;
@@ -151,11 +150,15 @@ impl Routable for Get<'_> {
         trace::database(database);
         caller.check_freshness(options.freshness)?;
         caller.check_rate(database)?;
+        // Only the leader knows whether the token may see a past state, even if this node has the answer.
+        if matches!(options.freshness, Freshness::At(_)) && caller.since_ms() > 0 {
+            return Box::pin(self.read_past(database, options)).await;
+        }
         let queries = gateway.queries.as_ref();
         let queries =
             queries.ok_or_else(|| unavailable("this node does not answer queries by GET"))?;
         let (read, freshness) =
-            match self.query.is_plain_read && gateway.names.reads(database) != Reads::Session {
+            match self.query.is_plain_read && gateway.names.has_fresh_reads(database) {
                 true => self.fresh_contract(),
                 false => (options.read, options.freshness),
             };

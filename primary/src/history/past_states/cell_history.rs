@@ -63,7 +63,14 @@ impl CellHistory for PastStates {
             return Ok(NEWEST_MS);
         }
         self.check_clock()?;
-        Ok(moment.time_ms(now_ms).expect("a time or an age"))
+        let time_ms = moment.time_ms(now_ms).expect("a time or an age");
+        match time_ms > now_ms + tidemark_protocol::clock::SKEW_MAX_MS {
+            true => Err(Failure::bad_request(format!(
+                "that time is in the future: it is now {}. Check the time zone, or write 'now'",
+                timestamp(now_ms)
+            ))),
+            false => Ok(time_ms),
+        }
     }
 
     fn members(&self) -> Vec<Peer> {

@@ -10,7 +10,7 @@ use super::Client;
 use super::reads::sql_reply;
 use super::requests::Refusal;
 use crate::api::ApiRequest;
-use crate::credentials::OWNER;
+use crate::credentials::{OWNER, of_a_latecomer};
 use crate::database::{Database, Outcome, State, Work};
 use crate::entrance::{Entrance, items};
 use crate::judge::Session;
@@ -31,6 +31,17 @@ impl Client<'_> {
             .request(&database.uuid, None, &sql)
             .at(&past.bookmark.to_string())
             .token(OWNER);
+        if past.seq() % 3 == 1 && past.seq() < database.newest().seq() {
+            let late = Entrance::D1.request(&database.uuid, None, &sql);
+            let late = late.at(&past.bookmark.to_string()).token(&of_a_latecomer());
+            let attempt = async |url: &str| self.send(url, &late).await;
+            let result = self.settle(None, attempt).await?.result;
+            ensure!(
+                result.is_err_and(|it| it.kind != FailureKind::Sql),
+                "a token reads state {}, which is older than it",
+                past.seq()
+            );
+        }
         let work = Work::Sql(None, sql);
         self.note(&format!(
             "{} in state {}: {work}",

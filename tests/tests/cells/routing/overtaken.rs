@@ -147,10 +147,8 @@ async fn old_pointer_does_not_deny_a_database_while_the_home_is_away() {
 async fn replica_with_the_deleted_database_does_not_hide_a_write_to_the_new_one() {
     let mut cells = Cells::start(node_program(), TWO).await;
     create(&cells, 0).await;
-    let (database, session) = (Api::path("shop"), r#"{"reads":"session"}"#);
     let home = cells.api(0).await;
-    let edited = home.send(Method::PATCH, &database, &[], session).await;
-    assert_eq!(edited.expect("an answer").status, 200);
+    home.allow_stale_reads("shop").await;
     // The child replica forwards to the leaders, while its stream from the parent is stalled.
     cells.add_replica("ENAM", 0, &[]).await;
     let (any, parent) = (([127, 0, 0, 1], 0).into(), cells.replicas[0].address());

@@ -34,7 +34,7 @@ pub(super) type Headers<'h> = &'h [(&'h str, &'h str)];
 /// The home is in the jurisdiction `eu` and has all databases. The second cell is outside it.
 pub(super) struct Site {
     pub(super) cells: Cells,
-    key: SigningKey,
+    pub(super) key: SigningKey,
     issuer: Issuer,
     pub(super) root: String,
     /// The files of the public and the private key.

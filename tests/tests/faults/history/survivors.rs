@@ -8,7 +8,7 @@ use serde_json::json;
 use tidemark_engine::{Depth, inspect};
 use tidemark_host::DiskPath;
 use tidemark_protocol::LocalId;
-use tidemark_tests::{Api, Cell, Layout, Node, Reply, wait};
+use tidemark_tests::{Cell, Layout, Node, Reply, wait};
 
 use super::restore_out_of;
 use crate::node_program;
@@ -35,9 +35,7 @@ async fn create(cell: &Cell, name: &str) -> String {
     let api = cell.voters[0].api();
     let uuid = api.create(name).await;
     // Only then does a replica give out its own copy without a leader.
-    let (path, session) = (Api::path(name), r#"{"reads":"session"}"#);
-    let edited = api.send(Method::PATCH, &path, &[], session).await;
-    assert_eq!(edited.expect("an answer").status, 200);
+    api.allow_stale_reads(name).await;
     api.query(name, TABLE).ok().await;
     uuid
 }

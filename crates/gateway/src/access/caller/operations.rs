@@ -80,7 +80,7 @@ impl Caller<'_> {
                 rights = Some(self.rights_for_name(&from.template));
             }
             let mut call = deadline.call(rights.unwrap_or(Rights::NONE), request);
-            call.retry = retry;
+            (call.retry, call.since_ms) = (retry, self.since_ms());
             if let Operation::Import(_, _, Some(tables)) = &operation {
                 call.request = request.map(|it| tables.request_id(it));
             }

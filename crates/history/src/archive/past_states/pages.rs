@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, History, State};
-use tidemark_engine::{Database, Snapshot, StatePages, page_hash};
+use tidemark_engine::{Database, Snapshot, StatePages, UnusedSpace, page_hash};
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
 
@@ -31,6 +31,8 @@ const LATE_PAGES_MAX: usize = 16_384;
 pub struct PastPages {
     pub(super) content: Arc<Content>,
     _base: Option<Arc<Mutex<LiveSnapshot>>>,
+    /// The space that is blanked in the pages, and their hashes after that.
+    blanked: Option<Arc<(UnusedSpace, Vec<u64>)>>,
 }
 
 /// The cacheable part of a past state. If it needs a live snapshot, it is readable only while a [`PastPages`] holds one.
@@ -87,7 +89,23 @@ impl PastPages {
         Self {
             _base: Some(near.swap_snapshot(database, snapshot)),
             content: Content::new(Source::Near(near)),
+            blanked: None,
         }
+    }
+
+    /// Returns these pages without the bytes of deleted rows, which is not the state at [`Self::position`]. It reads them all.
+    pub fn without_deleted_rows(self) -> io::Result<Self> {
+        let count = self.content.page_count();
+        let unused = UnusedSpace::find(count, |page, into| self.page(page, into))?;
+        let mut image = [0; PAGE_SIZE];
+        let hashes = (1..=count).map(PageNo).map(|page| {
+            self.page(page, &mut image)?;
+            unused.blank(page, &mut image);
+            Ok(page_hash(page, &image))
+        });
+        let hashes = hashes.collect::<io::Result<_>>()?;
+        let blanked = Some(Arc::new((unused, hashes)));
+        Ok(Self { blanked, ..self })
     }
 
     pub fn position(&self) -> Position {
@@ -99,12 +117,16 @@ impl PastPages {
 
     /// The hash of each page, page 1 first.
     pub fn hashes(&self) -> &[u64] {
-        self.content.hashes()
+        self.blanked
+            .as_ref()
+            .map_or_else(|| self.content.hashes(), |it| &it.1)
     }
 
     /// Reads a page. Fails unless it matches its hash.
     pub fn page(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> io::Result<()> {
-        self.content.page(page, into)
+        self.content.page(page, into)?;
+        self.blanked.iter().for_each(|it| it.0.blank(page, into));
+        Ok(())
     }
 
     /// Reads these pages, one after the other.
@@ -135,6 +157,7 @@ impl From<State> for PastPages {
         Self {
             content: Content::new(Source::Rebuilt(state)),
             _base: None,
+            blanked: None,
         }
     }
 }
@@ -195,6 +218,7 @@ impl Content {
         Some(PastPages {
             content: self,
             _base: base,
+            blanked: None,
         })
     }
 
