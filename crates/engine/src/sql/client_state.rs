@@ -196,7 +196,12 @@ impl Sql {
                     });
                 }
                 None => {
-                    let allows = u8::from(self.double_quotes()?.allows());
+                    let allows = match self.double_quotes()? {
+                        DoubleQuotes::Imported => 2,
+                        other @ (DoubleQuotes::Unset
+                        | DoubleQuotes::Refused
+                        | DoubleQuotes::Allowed) => u8::from(other.allows()),
+                    };
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
                 }
             },

@@ -26,7 +26,7 @@ pub(crate) enum DoubleQuotes {
     Unset = 0,
     Refused = 2001,
     Allowed = 2002,
-    /// They are refused, except in views and triggers, because an import has brought some that have them.
+    /// They are refused, except in the views and triggers that exist, because an import has brought some that have them.
     Imported = 2003,
 }
 
@@ -125,7 +125,7 @@ impl Sql {
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
         let facts = prepared.facts();
-        if facts.double_quoted.is_empty() {
+        if facts.double_quoted.is_empty() && !(facts.schema && prepared.sql().contains('"')) {
             return Ok(());
         }
         let head = head(prepared.sql());
@@ -144,7 +144,11 @@ impl Sql {
                 && (facts.schema
                     || self.work != Work::Ordinary
                     || (is_rebuild && is_copy(prepared.sql()))));
-        let mut words = facts.double_quoted.iter();
+        let mut words = facts.double_quoted.clone();
+        if is_definition && (is_migration || setting == DoubleQuotes::Imported) {
+            words.extend(self.strings_in_definition(prepared.sql()));
+        }
+        let mut words = words.iter();
         let refused = match setting {
             DoubleQuotes::Refused => words.next(),
             DoubleQuotes::Unset | DoubleQuotes::Allowed if !is_migration => None,
@@ -168,6 +172,21 @@ impl Sql {
              {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
+    }
+
+    /// Returns the strings of a new view or trigger, which SQLite compiles only when it is used. One that does not compile yet has none.
+    fn strings_in_definition(&self, sql: &str) -> Vec<String> {
+        let sql = sql.replace('\'', "''");
+        let differs =
+            format!("SELECT s <> sqlite_rename_quotefix('main', s) FROM (SELECT '{sql}' AS s)");
+        take_double_quoted_strings();
+        let differs = (self.connection).with_internal_functions(|| self.internal_integer(&differs));
+        let words = take_double_quoted_strings();
+        if matches!(differs, Ok(1)) {
+            words
+        } else {
+            Vec::new()
+        }
     }
 
     /// Repeats that check after an `ALTER TABLE` has run, because SQLite parses an added column's expressions only then.

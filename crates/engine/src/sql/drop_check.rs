@@ -129,7 +129,7 @@ impl Sql {
         }
         let message = format!(
             "drop protection refuses this transaction: {harm}. To keep these rows, send PRAGMA foreign_keys=OFF first: at the start \
-             of the same request, and before any BEGIN. If they should go or get other references, make that change before \
+             of the same request, and before any BEGIN, with no ON before the drop. If they should go or get other references, make that change before \
              the drop, or run `tidemark db edit DATABASE --drop-protection false`"
         );
         let code = Code(Code::CONSTRAINT_FOREIGNKEY);

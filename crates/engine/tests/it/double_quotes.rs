@@ -91,7 +91,8 @@ fn a_migration_refuses_its_own_unless_it_allows_them() {
         r#"{TABLE}; CREATE VIEW old AS SELECT "text" FROM p"#
     ));
     let migration = |sql: &str| format!("PRAGMA check_double_quotes; {sql}");
-    for sql in [DELETE, r#"CREATE UNIQUE INDEX i ON p("deletedAt")"#] {
+    let view = format!("CREATE VIEW gone AS {QUERY}");
+    for sql in [DELETE, r#"CREATE UNIQUE INDEX i ON p("deletedAt")"#, &view] {
         let error = try_import(&mut node, &migration(sql))
             .unwrap_err()
             .to_string();
@@ -122,6 +123,14 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
         assert_eq!(node.read("SELECT k FROM named").1.text(), "k");
         check_read_is_refused(&node);
+        assert_eq!(node.read(SETTING).1.integer(), 2);
+        for sql in [
+            format!("CREATE VIEW gone AS {QUERY}"),
+            format!("CREATE TRIGGER purge AFTER INSERT ON p BEGIN {DELETE}; END"),
+        ] {
+            assert!(node.refused(&sql).starts_with(REFUSAL), "{sql}");
+        }
+        node.commit(r#"CREATE VIEW sound AS SELECT "id", 'it''s' FROM "early" "#);
         for sql in [DELETE, r#"CREATE TABLE q AS SELECT "deletedAt" FROM p"#] {
             let error = try_import(&mut node, sql).unwrap_err().to_string();
             assert!(error.contains(REFUSAL), "{error}");
