@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::number::Number;
+use crate::number::{Number, is_digits};
 
 /// A number with more decimals is a measurement, and no version.
 const DECIMALS_MAX: usize = 4;
@@ -28,6 +28,12 @@ impl Zeros {
         if number.has_leading_zero() || number.is_whole() && number.text.starts_with('+') {
             return Some(
                 "would lose its leading zero or plus: use a TEXT column, or --round-numbers",
+            );
+        }
+        let is_bare = |exponent: &str| number.fraction.is_none() && is_digits(exponent);
+        if number.text.contains('E') && number.exponent.is_some_and(is_bare) {
+            return Some(
+                "may be a code, and no power of ten: use a TEXT column, or --round-numbers",
             );
         }
         self.differs_in_group(number, |real| real).then_some(
