@@ -156,6 +156,7 @@ async fn no_token_is_minted_from_rights_that_are_empty_or_misplaced() {
     ] {
         assert_eq!(site.mint(ROOT, "", body).await.status, 400, "{body}");
     }
+    assert_eq!(site.mint(ROOT, "?authorization=", "").await.status, 400);
     let of_turso = r#"{"permissions":{"read_attach":{"databases":[]}}}"#;
     assert_eq!(site.mint(ROOT, "", of_turso).await.status, 200);
 }
@@ -189,6 +190,32 @@ async fn copy_of_a_template_has_no_deleted_row_in_any_state() {
                 .as_array()
                 .map(Vec::len),
             Some(1)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_template_has_no_deleted_vector() {
+    let site = Site::start().await;
+    let api = site.leader(ROOT);
+    site.run(
+        "CREATE TABLE p (v F32_BLOB(2)); CREATE INDEX near ON p (libsql_vector_idx(v));
+         INSERT INTO p VALUES (vector32('[1, 2]')), (vector32('[2, 1]')), (vector32('[1234.5, 777.25]'));
+         DELETE FROM p WHERE rowid = 3",
+    )
+    .await;
+    let body = json!({ "name": "copy", "template": "shop" }).to_string();
+    let made = api
+        .send(Method::POST, "/tidemark/v1/databases", &[], body)
+        .await;
+    assert_eq!(made.expect("an answer").status, 200);
+    let traces = "SELECT count(*) AS n, max(instr(data, vector32('[1234.5, 777.25]')) > 0) AS found FROM near_shadow";
+    for (database, found) in [("shop", 1), ("copy", 0)] {
+        let reply = api.query(database, traces).ok().await;
+        assert_eq!(
+            reply.rows()[0],
+            json!({ "n": 2, "found": found }),
+            "{database}"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps what was deleted in a template out of its copy, and out of the copy's history.
 //!
-//! Unused space is blanked on the way. But an FTS5 index keeps the words of deleted rows until it is merged, and `sqlite_stat4` has
-//! samples of rows. Only SQL removes those, so such a template first goes into a database that never becomes visible.
+//! Unused space is blanked on the way. But an FTS5 index keeps the words of deleted rows until it is merged, a vector index keeps their
+//! vectors, and `sqlite_stat4` has samples of rows. Only SQL removes those, so such a template first goes into a database that never becomes visible.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use tidemark_engine::{Database, ReadError};
 use tidemark_history::{PastPages, PastState};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Origin;
-use tidemark_protocol::dump::quoted;
 use tidemark_protocol::node::CreateDatabase;
 use tidemark_protocol::value::without_params;
 use tidemark_protocol::{Execute, Failure, LocalId, Rights, Seq, Statement, Value};
@@ -18,9 +17,14 @@ use crate::catalogue::read_rows;
 use crate::failures::{read_failure, storage_failure};
 use crate::leader::Leader;
 
-const TABLES: &str =
-    "WITH list AS MATERIALIZED (SELECT name, type FROM pragma_table_list) SELECT name FROM list
-    WHERE name = 'sqlite_stat4' OR (type = 'virtual' AND (name || '_idx', 'shadow') IN list)";
+/// For each table that may keep something of deleted rows: a query for whether it has anything, and the statement that cleans it. The first
+/// blocks of an FTS5 index hold no words.
+const REMOVALS: &str = r#"WITH list AS MATERIALIZED (SELECT name, type FROM pragma_table_list)
+    SELECT 'SELECT 1 FROM sqlite_stat4', 'DELETE FROM sqlite_stat4' FROM list WHERE name = 'sqlite_stat4'
+    UNION ALL SELECT format('SELECT 1 FROM "%w_data" WHERE id > 10', name), format('INSERT INTO "%w" ("%w") VALUES (''optimize'')', name, name)
+        FROM list WHERE type = 'virtual' AND (name || '_idx', 'shadow') IN list
+    UNION ALL SELECT format('SELECT 1 FROM "%w_shadow"', name), format('REINDEX "%w"', name)
+        FROM sqlite_schema WHERE type = 'index' AND sql LIKE '%libsql_vector_idx%' AND name || '_shadow' IN (SELECT name FROM list)"#;
 
 impl Leader<'_> {
     /// Like [`Self::write_content`], for a template's state.
@@ -73,23 +77,11 @@ impl Leader<'_> {
 /// Returns the statements that remove what SQLite's own tables may keep of deleted rows.
 fn removals(template: &Database) -> Result<Vec<Statement>, ReadError> {
     let mut removals = Vec::new();
-    for name in read_rows(template, without_params(TABLES))?
-        .into_iter()
-        .flatten()
-    {
-        let Value::Text(name) = name else { continue };
-        let (table, blocks) = (quoted(&name), quoted(&format!("{name}_data")));
-        let (rows, removal) = match name.as_str() {
-            "sqlite_stat4" => (table.clone(), format!("DELETE FROM {table}")),
-            // The first blocks of an FTS5 index hold no words.
-            _ => (
-                format!("{blocks} WHERE id > 10"),
-                format!("INSERT INTO {table} ({table}) VALUES ('optimize')"),
-            ),
-        };
-        let any = without_params(&format!("SELECT 1 FROM {rows} LIMIT 1"));
-        if !read_rows(template, any)?.is_empty() {
-            removals.push(without_params(&removal));
+    for row in read_rows(template, without_params(REMOVALS))? {
+        if let [Value::Text(rows), Value::Text(removal)] = &row[..]
+            && !read_rows(template, without_params(&format!("{rows} LIMIT 1")))?.is_empty()
+        {
+            removals.push(without_params(removal));
         }
     }
     Ok(removals)
