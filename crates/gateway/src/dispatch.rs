@@ -18,14 +18,15 @@ use http_body::Body as HttpBody;
 use tidemark_host::ConsensusRuntime;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::headers::CLOCK;
+use tidemark_protocol::{Failure, FailureKind};
 use tower::Service as _;
 
 use crate::config::GatewayConfig;
 use crate::gateway::Gateway;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
-use crate::http::paths;
 use crate::http::sockets::Sockets;
+use crate::http::{envelope, paths};
 use crate::running::RunningRequests;
 use crate::usage::UsageCounter;
 
@@ -82,8 +83,13 @@ impl Dispatch {
         Self { router, ..self }
     }
 
-    pub(crate) fn is_proxied<B>(&self, request: &Request<B>) -> bool {
-        self.gateway.authenticator.is_proxied(request)
+    /// Returns the refusal for a request that may have come through a proxy, if this node has no tokens.
+    pub(crate) fn refuse_proxied<B>(&self, request: &Request<B>) -> Option<Response> {
+        let text = "Without tokens, this node refuses what may have come through a proxy: \
+                    give it --token-file, or ask localhost directly, in HTTP/1.1 or later";
+        let refusal = || envelope::failure(&Failure::new(FailureKind::Forbidden, text));
+        let is_proxied = self.gateway.authenticator.is_proxied(request);
+        is_proxied.then(|| self.gateway.with_served_by(refusal()))
     }
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {

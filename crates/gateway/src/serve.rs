@@ -262,10 +262,7 @@ impl Service {
         if transport == Some(Transport::PlainForbidden) {
             return Ok(refuse_plain_http());
         }
-        if self.dispatch.is_proxied(&request) {
-            let text = "Without tokens, this node refuses what may have come through a proxy: \
-                        give it --token-file, or ask localhost directly, in HTTP/1.1 or later";
-            let refusal = envelope::failure(&Failure::new(FailureKind::Forbidden, text));
+        if let Some(refusal) = self.dispatch.refuse_proxied(&request) {
             return Ok(crc::add_to_response(refusal).await);
         }
         // Routes between nodes may check the client certificate, so attach the TLS details. Queries do not need them.

@@ -61,12 +61,13 @@ impl Call<'_> {
         refuse_unsupported(&asked.others)?;
         let mut parameters =
             form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
-        if let Some((name, _)) = parameters
-            .find(|(name, _)| !["expiration", "authorization", "history"].contains(&&**name))
+        let known = ["expiration", "authorization", "history"];
+        if let Some((name, value)) =
+            parameters.find(|(name, value)| value.is_empty() || !known.contains(&&**name))
         {
             return Err(unsupported(
-                &format!("the parameter '{name}'"),
-                "a token takes expiration, authorization and history",
+                &format!("the parameter '{name}' with the value '{value}'"),
+                "a token takes expiration, authorization and history, and none may be empty",
             ));
         }
         let mut permissions = asked.permissions.into_iter().flatten();

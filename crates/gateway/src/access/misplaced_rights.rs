@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 /// The claims that a token for all databases may have: those of RFC 7519, and those that limit it.
 const OF_ALL_DATABASES: [&str; 9] = ["iss", "sub", "aud", "exp", "nbf", "iat", "jti", "a", "perm"];
 /// These have a meaning only inside of the claim `tidemark`, or in a request for a token.
-const MEMBERS: [&str; 8] = [
+const MEMBERS: [&str; 9] = [
     "read",
     "write",
     "schema",
@@ -13,12 +13,17 @@ const MEMBERS: [&str; 8] = [
     "tables",
     "query",
     "history",
+    "since",
     "fine_grained_permissions",
 ];
 
 pub(super) fn check_rights_are_in_place(claims: &Map<String, Value>) -> Result<(), String> {
     let has = |name: &str| claims.get(name).is_some_and(|it| !it.is_null());
-    let among = |names: &[&str]| claims.keys().find(|it| names.contains(&it.as_str()));
+    if let Some(name) = claims.keys().find(|it| MEMBERS.contains(&it.as_str())) {
+        return Err(format!(
+            "{name} has no effect outside of the claim tidemark"
+        ));
+    }
     if let Some(Value::Object(own)) = claims.get("tidemark") {
         return match own.iter().find(|(_, value)| value.is_null()) {
             Some((name, _)) => Err(format!("tidemark.{name} is null")),
@@ -37,10 +42,6 @@ pub(super) fn check_rights_are_in_place(claims: &Map<String, Value>) -> Result<(
         .find(|it| claims.contains_key(**it) && !has(it))
     {
         Err(format!("{name} is null"))
-    } else if let Some(name) = among(&MEMBERS) {
-        Err(format!(
-            "{name} has no effect outside of the claim tidemark"
-        ))
     } else if let Some(name) = others.next().filter(|_| !has("id") && !has("p")) {
         Err(format!(
             "{name} may be meant as a limit: name the token's databases in tidemark, id or p"
@@ -71,6 +72,10 @@ mod tests {
             (
                 r#"{"tidemark":{"read":["*"]},"perm":[]}"#,
                 Some("beside tidemark"),
+            ),
+            (
+                r#"{"tidemark":{"read":["*"]},"since":1}"#,
+                Some("since has no effect"),
             ),
             (r#"{"id":null}"#, Some("id is null")),
             (r#"{"id":"shop","a":null}"#, Some("a is null")),

@@ -142,10 +142,17 @@ async fn token_whose_rules_for_tables_cannot_be_enforced_is_refused() {
             refused,
         ),
         (r#"{"p":{"rw":{"ns":["shop"]}},"perm":[]}"#, refused),
-        (r#"{"permissions":["all:data_read"]}"#, refused),
-        (r#"{"permissions":["read:invoices"]}"#, None),
-        (r#"{"a":"rw","perm":null}"#, None),
-        (r#"{"perm":["x"],"tidemark":{"read":["*"]}}"#, None),
+        (r#"{"id":"shop","permissions":["all:data_read"]}"#, refused),
+        (r#"{"id":"shop","permissions":["read:invoices"]}"#, None),
+        (
+            r#"{"permissions":["read:invoices"]}"#,
+            Some("meant as a limit"),
+        ),
+        (r#"{"a":"rw","perm":null}"#, Some("perm is null")),
+        (
+            r#"{"perm":["x"],"tidemark":{"read":["*"]}}"#,
+            Some("beside tidemark"),
+        ),
     ] {
         check(&server, claims, refusal).await;
     }
