@@ -555,10 +555,13 @@ async fn table_that_a_renewed_token_opens_gets_its_rows() {
         "--token-key-file",
         keys.to_str().expect("a path"),
         "--token",
-        "root",
+        "token-of-the-file",
     ];
     let cluster = Cluster::with_flags(node_program(), &[], &words).await;
-    let api = cluster.primary.api().with_token(Some("root".to_owned()));
+    let api = cluster
+        .primary
+        .api()
+        .with_token(Some("token-of-the-file".to_owned()));
     api.create("shop").await;
     let fill = format!("{SCHEMA}; INSERT INTO other VALUES (1)");
     api.query("shop", &fill).ok().await;

@@ -144,13 +144,13 @@ fn later_voters_get_the_backup_and_later_nodes_are_monitored() {
     run("add --primary ENAM=b.example --replica OC=c.example").unwrap();
     run("add --new-cell --primary WEUR=d.example:9,WEUR=e.example,WEUR=f.example").unwrap();
     run("add --new-cell --primary OC=g.example").unwrap();
-    let [d, e, g] = ["d.example-9", "e.example", "g.example"].map(|node| {
+    let [e, f, g] = ["e.example", "f.example", "g.example"].map(|node| {
         let voter = config(&dir, node, Role::Primary);
         assert!(voter.backup_key.is_some());
         voter.backup.unwrap()
     });
-    assert!(d == e && d != g, "each cell has one prefix of its own");
-    assert_eq!(d.parent(), Some(Path::new("file:///mnt/backup")));
+    assert!(e == f && e != g, "each cell has one prefix of its own");
+    assert_eq!(e.parent(), Some(Path::new("file:///mnt/backup")));
     for node in ["a.example", "b.example"] {
         let voter = config(&dir, node, Role::Primary);
         assert_eq!(voter.database_reads.name(), "fresh");

@@ -210,7 +210,7 @@ settings! {
     #[serde(deserialize_with = "one_or_several")]
     parent: Vec<String> => parents: Vec<String> = Vec::new();
 
-    /// Region of this node, such as ENAM, WEUR or APAC [default: ENAM; UNKNOWN for a replica]
+    /// Region, such as ENAM or WEUR [default: ENAM; UNKNOWN for a replica]
     #[arg(long, env = "TIDEMARK_REGION", value_name = "REGION")]
     region: Region => region: Region = REGION_DEFAULT.parse().expect("a region name");
 

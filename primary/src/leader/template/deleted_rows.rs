@@ -79,7 +79,7 @@ fn removals(template: &Database) -> Result<Vec<Statement>, ReadError> {
     let mut removals = Vec::new();
     for row in read_rows(template, without_params(REMOVALS))? {
         if let [Value::Text(rows), Value::Text(removal)] = &row[..]
-            && !read_rows(template, without_params(&format!("{rows} LIMIT 1")))?.is_empty()
+            && !read_rows(template, without_params(format!("{rows} LIMIT 1")))?.is_empty()
         {
             removals.push(without_params(removal));
         }

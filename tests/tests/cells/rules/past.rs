@@ -1,9 +1,9 @@
 //! The row of the states from before a token was made.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use serde_json::json;
+use tidemark_host::SystemClock;
 use tidemark_protocol::Right;
+use tidemark_protocol::env::Clock as _;
 use tidemark_tests::Claims;
 
 use super::{Rule, is_refused, row, succeeds};
@@ -21,13 +21,12 @@ const OF_THE_PAST: [&str; 5] = [
 async fn past() {
     row(Rule::Past, async |subject| {
         subject.prepare().await;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let claims = Claims {
             tidemark: Some(Right::ALL.map(|it| (it, vec!["*".to_owned()])).into()),
             ..Claims::default()
         };
         let members = [
-            ("since", json!(now.as_millis() + 1)),
+            ("since", json!(SystemClock.unix_ms() + 1)),
             ("template", json!(subject.name)),
         ];
         let (url, column) = (subject.site.home().url(), &subject.column);

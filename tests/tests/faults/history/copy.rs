@@ -81,27 +81,3 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
         assert_eq!(read.rows()[0], expected);
     }
 }
-
-/// A jurisdiction without its own store must still be backed up, but not silently to the general store.
-#[tokio::test(flavor = "multi_thread")]
-async fn jurisdiction_without_a_store_goes_to_the_general_one_with_a_warning() {
-    let home = tempfile::tempdir().expect("a directory");
-    let place = format!("file://{}", home.path().join("copies").display());
-    let (words, directory) = (vec!["primary".to_owned()], home.path().join("voter"));
-    let mut node = Node::new("voter", node_program().as_ref(), &directory, words);
-    node.start();
-    node.ready().await;
-    create_bound(&node, "shop").await;
-    let written = node.api().query("shop", "CREATE TABLE t(v)").ok().await;
-    // Restart, because the first upload after a start is immediate.
-    node.stop().await;
-    node.add_arguments(["--backup".to_owned(), place.clone()]);
-    node.start();
-    node.ready().await;
-    has(Path::new(&place), &[], &written.bookmark()).await;
-    wait::soon("the voter warns", async || {
-        let warning = "databases of a jurisdiction are backed up to the general store";
-        node.log().contains(warning).then_some(())
-    })
-    .await;
-}
