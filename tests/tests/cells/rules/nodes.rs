@@ -40,7 +40,7 @@ const OF_NODES: [&str; 5] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_without_a_secret() {
     let home = tempfile::tempdir().unwrap();
-    let keys = home.path().join("keys");
+    let keys = home.path().join("keys.pem");
     std::fs::write(&keys, tidemark_tests::SigningKey::generate().public_pem()).unwrap();
     let keys = format!("--token-key-file={}", keys.display());
     for (name, flag) in [("token", "--token=token-of-the-test"), ("keys", &keys)] {
