@@ -31,7 +31,8 @@ impl Zeros {
             );
         }
         let is_bare = |exponent: &str| number.fraction.is_none() && is_digits(exponent);
-        if number.text.contains('E') && number.exponent.is_some_and(is_bare) {
+        let is_unusual = number.text.contains('E') || number.whole.len() > 1;
+        if is_unusual && number.exponent.is_some_and(is_bare) {
             return Some(
                 "may be a code, and no power of ten: use a TEXT column, or --round-numbers",
             );

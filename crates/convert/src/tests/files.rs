@@ -147,6 +147,7 @@ fn the_table_is_found_between_titles_and_footers() {
 #[test]
 fn a_code_does_not_become_a_power_of_ten() {
     refuses("t.csv", "v NUMERIC", "v\n12E3\n", "may be a code");
+    refuses("t.csv", "v INTEGER", "v\n12e3\n", "may be a code");
     reads("t.csv", "v INTEGER", "v\n1E+3\n", "v:1000", "");
 }
 

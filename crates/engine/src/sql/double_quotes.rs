@@ -26,7 +26,7 @@ pub(crate) enum DoubleQuotes {
     Unset = 0,
     Refused = 2001,
     Allowed = 2002,
-    /// They are refused, except in the views and triggers that exist, because an import has brought some that have them.
+    /// They are refused, except for those that an import has brought in views and triggers. Each has a [`mark`] there.
     Imported = 2003,
 }
 
@@ -149,13 +149,13 @@ impl Sql {
             words.extend(self.strings_in_definition(prepared.sql()));
         }
         let mut words = words.iter();
+        let is_own = |word: &str| has_word(prepared.sql(), word);
         let refused = match setting {
             DoubleQuotes::Refused => words.next(),
             DoubleQuotes::Unset | DoubleQuotes::Allowed if !is_migration => None,
             // The strings in the database's views and triggers are not the statement's.
-            DoubleQuotes::Unset | DoubleQuotes::Allowed | DoubleQuotes::Imported => {
-                words.find(|it| has_word(prepared.sql(), it))
-            }
+            DoubleQuotes::Unset | DoubleQuotes::Allowed => words.find(|it| is_own(it)),
+            DoubleQuotes::Imported => words.find(|it| is_own(it) || !self.was_imported(it)),
         };
         let Some(word) = refused else {
             return Ok(());
@@ -172,6 +172,15 @@ impl Sql {
              {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
+    }
+
+    /// Whether an imported view or trigger has this string. If the schema cannot be read, the string is refused.
+    fn was_imported(&self, word: &str) -> bool {
+        let marked = format!(
+            "SELECT 1 IN (SELECT instr(sql, '{}') > 0 FROM main.sqlite_schema)",
+            mark(word)
+        );
+        matches!(self.internal_integer(&marked), Ok(1))
     }
 
     /// Returns the strings of a new view or trigger, which SQLite compiles only when it is used. One that does not compile yet has none.
@@ -217,26 +226,51 @@ impl Sql {
     /// Keeps the views and triggers working that an import has made after `last_object`. SQLite compiles them anew for each statement
     /// that uses them, and their strings would be refused then.
     pub(crate) fn admit_imported_strings(&self, last_object: i64) -> Result<(), EngineError> {
-        let quoted = format!(
-            "SELECT count(*) FROM main.sqlite_schema WHERE rowid > {last_object} AND type IN ('view', 'trigger') AND instr(sql, '\"')"
-        );
-        if !self.is_import()
-            || self.internal_integer(&quoted)? == 0
-            || self.double_quotes()? != DoubleQuotes::Refused
-        {
+        // That function puts strings into single quotes. With a writable schema it passes over a definition that does not compile.
+        const HAS_STRINGS: &str = "sql <> sqlite_rename_quotefix('main', sql)";
+        let next = |after: i64, condition: &str| {
+            self.internal_integer(&format!(
+                "SELECT (SELECT rowid FROM main.sqlite_schema WHERE rowid > {after} AND type IN ('view', 'trigger') \
+                 AND instr(sql, '\"') AND {condition} ORDER BY rowid)"
+            ))
+        };
+        if !self.is_import() || next(last_object, "1")? == 0 || self.double_quotes()?.allows() {
             return Ok(());
         }
-        // That function puts strings into single quotes. With a writable schema it passes over a definition that does not compile.
-        let with_strings = format!("{quoted} AND sql <> sqlite_rename_quotefix('main', sql)");
         let connection = &self.connection;
+        let failed = |code| engine_error(connection, code, "import a view into");
         let _account = connection.open_account();
-        let count = || connection.with_internal_functions(|| self.internal_integer(&with_strings));
-        let counted = with_writable_schema(connection, count);
-        match counted.map_err(|code| engine_error(connection, code, "import a view into"))?? {
-            0 => Ok(()),
-            _ => self.store_double_quotes(DoubleQuotes::Imported),
+        let mark_all = || -> Result<i64, EngineError> {
+            let mut last = last_object;
+            loop {
+                take_double_quoted_strings();
+                match connection.with_internal_functions(|| next(last, HAS_STRINGS))? {
+                    0 => return Ok(last),
+                    found => last = found,
+                }
+                let marks =
+                    String::from_iter(take_double_quoted_strings().iter().map(|it| mark(it)));
+                let update = format!(
+                    "UPDATE main.sqlite_schema SET sql = substr(sql, 1, length(type) + 8) || '{marks}' || substr(sql, length(type) + 9) \
+                     WHERE rowid = {last}"
+                );
+                connection
+                    .run_internal(&to_c_string(&update))
+                    .map_err(failed)?;
+            }
+        };
+        match with_writable_schema(connection, mark_all).map_err(failed)?? == last_object {
+            true => Ok(()),
+            false => self.store_double_quotes(DoubleQuotes::Imported),
         }
     }
+}
+
+/// Returns the comment that stands for an imported string, before the name of its view or trigger. SQLite stores no comment in that
+/// place, so an export does not carry the mark to another database.
+fn mark(word: &str) -> String {
+    let digits = String::from_iter(word.bytes().map(|it| format!("{it:02x}")));
+    format!("/* string {digits} */ ")
 }
 
 /// Whether a statement inserts the rows of a query.

@@ -130,6 +130,21 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         ] {
             assert!(node.refused(&sql).starts_with(REFUSAL), "{sql}");
         }
+        // These two cannot be checked when they are made.
+        node.commit(
+            r#"CREATE VIEW ahead AS SELECT "deletedAt" FROM r; CREATE TABLE r(x);
+               CREATE TABLE s("deletedAt"); CREATE VIEW behind AS SELECT "deletedAt" FROM s; DROP TABLE s; CREATE TABLE s(x)"#,
+        );
+        for view in ["ahead", "behind"] {
+            let refused = node.refused(&format!("SELECT * FROM {view}"));
+            assert!(refused.starts_with(REFUSAL), "{refused}");
+        }
+        node.commit("VACUUM");
+        import(
+            &mut node,
+            r#"CREATE VIEW second AS SELECT "it's */" || k FROM named;"#,
+        );
+        assert_eq!(node.read("SELECT * FROM second").1.text(), "it's */k");
         node.commit(r#"CREATE VIEW sound AS SELECT "id", 'it''s' FROM "early" "#);
         for sql in [DELETE, r#"CREATE TABLE q AS SELECT "deletedAt" FROM p"#] {
             let error = try_import(&mut node, sql).unwrap_err().to_string();

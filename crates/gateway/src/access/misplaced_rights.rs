@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 /// The claims that a token for all databases may have: those of RFC 7519, and those that limit it.
 const OF_ALL_DATABASES: [&str; 9] = ["iss", "sub", "aud", "exp", "nbf", "iat", "jti", "a", "perm"];
 /// These have a meaning only inside of the claim `tidemark`, or in a request for a token.
-const MEMBERS: [&str; 9] = [
+const MEMBERS: [&str; 10] = [
     "read",
     "write",
     "schema",
@@ -14,6 +14,7 @@ const MEMBERS: [&str; 9] = [
     "query",
     "history",
     "since",
+    "generation",
     "fine_grained_permissions",
 ];
 
