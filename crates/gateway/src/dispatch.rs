@@ -26,7 +26,7 @@ use crate::gateway::Gateway;
 use crate::http::compression::Compressor;
 use crate::http::cors::{self, Origin};
 use crate::http::sockets::Sockets;
-use crate::http::{envelope, paths};
+use crate::http::{crc, envelope, paths};
 use crate::running::RunningRequests;
 use crate::usage::UsageCounter;
 
@@ -87,9 +87,16 @@ impl Dispatch {
     pub(crate) fn refuse_proxied<B>(&self, request: &Request<B>) -> Option<Response> {
         let text = "Without tokens, this node refuses what may have come through a proxy: \
                     give it --token-file, or ask localhost directly, in HTTP/1.1 or later";
-        let refusal = || envelope::failure(&Failure::new(FailureKind::Forbidden, text));
-        let is_proxied = self.gateway.authenticator.is_proxied(request);
-        is_proxied.then(|| self.gateway.with_served_by(refusal()))
+        if !self.gateway.authenticator.is_proxied(request) {
+            return None;
+        }
+        // No CRC covers the `Host` of a node's request. It may be damaged, so that node must try again.
+        let kind = match crc::is_of_node(request.headers()) {
+            true => FailureKind::Unavailable,
+            false => FailureKind::Forbidden,
+        };
+        let refusal = envelope::failure(&Failure::new(kind, text));
+        Some(self.gateway.with_served_by(refusal))
     }
 
     pub(crate) fn budget(&self) -> &Arc<Budget> {

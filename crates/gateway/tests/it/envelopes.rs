@@ -193,9 +193,9 @@ async fn where_no_token_is_needed_each_sign_of_a_proxy_is_refused() {
         let got = guarded.query(SELECT).header(name, value);
         got.header("authorization", "Bearer secret").await.result();
     }
-    // A client cannot pass for a node that has forwarded the request.
+    // A client cannot pass for a node that has forwarded the request. A node tries again, since its request may be damaged.
     let posing = open.query(SELECT).header("x-forwarded-for", "192.0.2.1");
-    posing.forwarded().await.failure(403, 7403, "forbidden");
+    posing.forwarded().await.failure(503, 7905, "unavailable");
     // This is all that nginx sends by default.
     let of_nginx = format!("GET {DATABASES} HTTP/1.0\r\nhost: 127.0.0.1:8787\r\n\r\n");
     let got = open.exchange(&of_nginx).await;

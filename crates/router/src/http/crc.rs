@@ -65,14 +65,19 @@ pub enum Arrival<B> {
     Damaged(Response),
 }
 
+/// Whether a request says that another node has sent it.
+pub fn is_of_node(headers: &HeaderMap) -> bool {
+    // One pass over the few header names costs less than two lookups.
+    let mut names = headers.keys();
+    names.any(|name| *name == FORWARDED_BY || *name == CRC_HEADER)
+}
+
 /// Checks a request that has just arrived.
 pub fn check_request<B>(request: Request<B>) -> Arrival<B>
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
 {
-    // One pass over the few header names costs less than two lookups.
-    let mut names = request.headers().keys();
-    if !names.any(|name| *name == FORWARDED_BY || *name == CRC_HEADER) {
+    if !is_of_node(request.headers()) {
         return Arrival::Client(request);
     }
     let (head, body) = request.into_parts();
