@@ -8,6 +8,7 @@ use std::ffi::CString;
 
 use tidemark_protocol::Rules;
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
+use tidemark_protocol::dump::quoted;
 use tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
@@ -17,6 +18,10 @@ use super::run::Run;
 use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
+
+/// Whether a row of the schema has double-quoted strings, which that function puts into single quotes. A definition that does not
+/// compile is an error, but is passed over with a writable schema.
+const HAS_STRINGS: &str = "sql <> sqlite_rename_quotefix('main', sql)";
 
 /// The setting, as the value of the header's default cache size field. That field is free: clients cannot set it, nodes ignore it,
 /// and `VACUUM` keeps it. Other programs see a harmless cache size.
@@ -174,13 +179,17 @@ impl Sql {
         Err(error_with_code(message, Code(Code::ERROR), statement))
     }
 
-    /// Whether an imported view or trigger has this string. If the schema cannot be read, the string is refused.
+    /// Whether an imported view or trigger has this string, and no other may take the word for one. In doubt it is refused.
     fn was_imported(&self, word: &str) -> bool {
-        let marked = format!(
-            "SELECT 1 IN (SELECT instr(sql, '{}') > 0 FROM main.sqlite_schema)",
-            mark(word)
+        let (mark, name) = (mark(word), quoted(word).replace('\'', "''"));
+        let is_only_marked = format!(
+            "SELECT max(instr(sql, '{mark}')) AND NOT max(iif(instr(sql, '{mark}') OR NOT instr(sql, '{name}'), 0, {HAS_STRINGS})) \
+             FROM main.sqlite_schema WHERE type IN ('view', 'trigger')"
         );
-        matches!(self.internal_integer(&marked), Ok(1))
+        let found =
+            (self.connection).with_internal_functions(|| self.internal_integer(&is_only_marked));
+        take_double_quoted_strings();
+        matches!(found, Ok(1))
     }
 
     /// Returns the strings of a new view or trigger, which SQLite compiles only when it is used. One that does not compile yet has none.
@@ -226,8 +235,6 @@ impl Sql {
     /// Keeps the views and triggers working that an import has made after `last_object`. SQLite compiles them anew for each statement
     /// that uses them, and their strings would be refused then.
     pub(crate) fn admit_imported_strings(&self, last_object: i64) -> Result<(), EngineError> {
-        // That function puts strings into single quotes. With a writable schema it passes over a definition that does not compile.
-        const HAS_STRINGS: &str = "sql <> sqlite_rename_quotefix('main', sql)";
         let next = |after: i64, condition: &str| {
             self.internal_integer(&format!(
                 "SELECT (SELECT rowid FROM main.sqlite_schema WHERE rowid > {after} AND type IN ('view', 'trigger') \

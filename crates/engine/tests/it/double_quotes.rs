@@ -139,6 +139,13 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
             let refused = node.refused(&format!("SELECT * FROM {view}"));
             assert!(refused.starts_with(REFUSAL), "{refused}");
         }
+        node.commit(r#"CREATE TABLE u(open); CREATE VIEW alike AS SELECT "open" FROM u"#);
+        assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
+        let refused = node.refused("DROP TABLE u; CREATE TABLE u(x); SELECT * FROM alike");
+        assert!(
+            refused.starts_with(r#"no such column: "open""#),
+            "{refused}"
+        );
         node.commit("VACUUM");
         import(
             &mut node,
