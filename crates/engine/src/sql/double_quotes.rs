@@ -130,7 +130,9 @@ impl Sql {
         run: &mut Run<'_>,
     ) -> Result<(), RunError> {
         let facts = prepared.facts();
-        if facts.double_quoted.is_empty() && !(facts.schema && prepared.sql().contains('"')) {
+        let may_hide_some =
+            facts.schema && (facts.altered_table.is_some() || prepared.sql().contains('"'));
+        if facts.double_quoted.is_empty() && !may_hide_some {
             return Ok(());
         }
         let head = head(prepared.sql());
@@ -153,6 +155,13 @@ impl Sql {
         if is_definition && (is_migration || setting == DoubleQuotes::Imported) {
             words.extend(self.strings_in_definition(prepared.sql()));
         }
+        let mut stored = Vec::new();
+        if !setting.allows() && head.verb == Verb::Alter && requotes_schema(prepared.sql()) {
+            stored = self.strings_of(&format!(
+                "SELECT max({HAS_STRINGS}) FROM main.sqlite_schema WHERE type IN ('view', 'trigger') AND instr(sql, '\"')"
+            ));
+            stored.retain(|it| setting == DoubleQuotes::Refused || !self.was_imported(it));
+        }
         let mut words = words.iter();
         let is_own = |word: &str| has_word(prepared.sql(), word);
         let refused = match setting {
@@ -162,7 +171,7 @@ impl Sql {
             DoubleQuotes::Unset | DoubleQuotes::Allowed => words.find(|it| is_own(it)),
             DoubleQuotes::Imported => words.find(|it| is_own(it) || !self.was_imported(it)),
         };
-        let Some(word) = refused else {
+        let Some(word) = refused.or(stored.first()) else {
             return Ok(());
         };
         let remedy = match self.work {
@@ -195,16 +204,39 @@ impl Sql {
     /// Returns the strings of a new view or trigger, which SQLite compiles only when it is used. One that does not compile yet has none.
     fn strings_in_definition(&self, sql: &str) -> Vec<String> {
         let sql = sql.replace('\'', "''");
-        let differs =
-            format!("SELECT s <> sqlite_rename_quotefix('main', s) FROM (SELECT '{sql}' AS s)");
+        self.strings_of(&format!(
+            "SELECT {HAS_STRINGS} FROM (SELECT '{sql}' AS sql)"
+        ))
+    }
+
+    /// Runs a query for [`HAS_STRINGS`], and returns the strings that it has met.
+    fn strings_of(&self, query: &str) -> Vec<String> {
         take_double_quoted_strings();
-        let differs = (self.connection).with_internal_functions(|| self.internal_integer(&differs));
+        let found = (self.connection).with_internal_functions(|| self.internal_integer(query));
         let words = take_double_quoted_strings();
-        if matches!(differs, Ok(1)) {
+        if matches!(found, Ok(1)) {
             words
         } else {
             Vec::new()
         }
+    }
+
+    /// Returns a view or trigger for an export. A name that this database refuses gets backticks, or an import would allow it as a string.
+    pub(crate) fn keeping_names(&self, definition: &str) -> String {
+        let mut kept = definition.to_owned();
+        if definition.contains('"') && self.double_quotes().is_ok_and(|it| !it.allows()) {
+            let mut names = self.strings_in_definition(definition);
+            names.retain(|it| !definition.contains(&mark(it)));
+            for token in Vec::from_iter(tokens(definition)).into_iter().rev() {
+                if let Some(name) = names.iter().find(|it| token.text == quoted(it)) {
+                    kept.replace_range(
+                        token.start..token.end(),
+                        &format!("`{}`", name.replace('`', "``")),
+                    );
+                }
+            }
+        }
+        kept
     }
 
     /// Repeats that check after an `ALTER TABLE` has run, because SQLite parses an added column's expressions only then.
@@ -223,6 +255,9 @@ impl Sql {
         let sql = prepared.sql();
         let inner = tokens(sql).find(|token| token.is("("));
         words.retain(|word| inner.is_some_and(|it| has_word(&sql[it.end()..], word)));
+        if words.is_empty() {
+            return Ok(());
+        }
         prepared.facts_mut().double_quoted = words;
         self.check_double_quotes(prepared, statement, run)
     }
@@ -278,6 +313,12 @@ impl Sql {
 fn mark(word: &str) -> String {
     let digits = String::from_iter(word.bytes().map(|it| format!("{it:02x}")));
     format!("/* string {digits} */ ")
+}
+
+/// Whether an `ALTER TABLE` renames or drops a column. SQLite first puts each unknown name of a view or trigger into single quotes.
+fn requotes_schema(sql: &str) -> bool {
+    let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
+    pairs.any(|(verb, next)| verb.is_any(&["RENAME", "DROP"]) && !next.is("TO"))
 }
 
 /// Whether a statement inserts the rows of a query.

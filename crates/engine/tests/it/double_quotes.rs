@@ -161,6 +161,34 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
 }
 
 #[test]
+fn a_name_that_has_lost_its_column_never_becomes_a_string() {
+    let mut node = Node::new();
+    node.commit(&format!(
+        "CREATE TABLE p(id, deletedAt); INSERT INTO p VALUES (1, NULL); CREATE TABLE q(a, b);
+         CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END; DROP TABLE p; CREATE TABLE p(id)"
+    ));
+    for sql in ["ALTER TABLE q RENAME COLUMN a TO c", "ALTER TABLE q DROP b"] {
+        assert!(node.refused(sql).starts_with(REFUSAL), "{sql}");
+    }
+    let (send, pieces) = std::sync::mpsc::channel();
+    let output = Box::new(move |piece| send.send(piece).is_ok());
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    let options = tidemark_protocol::dump::DumpOptions::default();
+    node.database.export(&options, deadline, output).unwrap();
+    let mut copy = Node::new();
+    import(
+        &mut copy,
+        &String::from_utf8(pieces.try_iter().flatten().collect()).unwrap(),
+    );
+    assert!(
+        copy.refused("INSERT INTO q VALUES (1, 2)")
+            .contains("no such column")
+    );
+
+    node.commit("ALTER TABLE p ADD deletedAt; ALTER TABLE q RENAME COLUMN a TO c; INSERT INTO q VALUES (1, 2)");
+}
+
+#[test]
 fn an_import_without_them_leaves_views_checked() {
     let mut node = Node::new();
     import(

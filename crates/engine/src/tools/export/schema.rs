@@ -75,6 +75,17 @@ pub(super) enum Storage {
 }
 
 impl SchemaReader {
+    /// Replaces the text of each view and trigger.
+    pub(super) fn edit_definitions(&mut self, edit: impl Fn(&str) -> String) {
+        for row in &mut self.rows[0] {
+            if let [Value::Text(kind), .., Value::Text(sql)] = &mut row[..]
+                && ["view", "trigger"].contains(&kind.as_str())
+            {
+                *sql = edit(sql);
+            }
+        }
+    }
+
     pub(super) fn statements() -> [Statement; 6] {
         let texts = [
             READ_OBJECTS,
