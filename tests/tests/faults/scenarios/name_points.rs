@@ -37,14 +37,15 @@ async fn crash_at(node: &mut Node, name: &'static str) {
     node.set_point(&Point::Crash { name, nth: 1 }).await;
 }
 
-/// Sends the request for the database of this number. Returns its UUID, or `None` if a client would try again.
-async fn create(api: &Api, number: usize, cell: usize) -> Option<Value> {
+/// Sends the request for the database of this number, which goes to the cell of the node that is asked.
+/// Returns its UUID, or `None` if a client would try again.
+async fn create(api: &Api, number: usize) -> Option<Value> {
     let (path, request) = (
         Api::path(""),
         format!("00000000-0000-4000-8000-{number:012}"),
     );
     let headers = [("content-type", "application/json"), (REQUEST_ID, &request)];
-    let body = json!({ "name": format!("d{number}"), "cell": cell });
+    let body = json!({ "name": format!("d{number}") });
     let reply = api
         .send(Method::POST, &path, &headers, body.to_string())
         .await
@@ -78,13 +79,13 @@ async fn a_cell_joins_once_and_a_database_is_created_once_wherever_a_leader_dies
         for name in points {
             let number = created.len();
             crash_at(&mut cells.voters[cell][0], name).await;
-            let (first, ()) = tokio::join!(create(&apis[1], number, 1), async {
+            let (first, ()) = tokio::join!(create(&apis[1], number), async {
                 cells.voters[cell][0].dies_at(name, PATIENCE).await;
                 cells.start_cell(cell).await;
             });
             let retry = async |at: usize| {
                 wait::soon("the retry succeeds", async || {
-                    create(&apis[at], number, at).await
+                    create(&apis[at], number).await
                 })
                 .await
             };
