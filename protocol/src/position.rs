@@ -83,6 +83,13 @@ impl Seq {
 #[display("{_0:016x}")]
 pub struct StateChecksum(pub u64);
 
+impl StateChecksum {
+    /// Returns the checksum of the state whose pages have these hashes.
+    pub fn of<'a>(hashes: impl IntoIterator<Item = &'a u64>) -> Self {
+        Self(hashes.into_iter().fold(0, |sum, hash| sum ^ hash))
+    }
+}
+
 /// The state of a database after one transaction.
 ///
 /// Equality includes the checksum, because split brain shows as equal epoch and seq with different content. [`Position::age`]

@@ -121,13 +121,13 @@ impl Replay {
     }
 
     fn check(&self, position: Position) -> Result<(), ArchiveError> {
-        let computed = self.hashes.iter().fold(0, |sum, hash| sum ^ hash);
-        if StateChecksum(computed) == position.checksum {
+        let computed = StateChecksum::of(&self.hashes);
+        if computed == position.checksum {
             return Ok(());
         }
         Err(ArchiveError::Checksum {
             at: position,
-            computed: StateChecksum(computed),
+            computed,
         })
     }
 

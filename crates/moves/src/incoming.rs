@@ -6,7 +6,7 @@ use tidemark_engine::{Database, Spill, page_hash};
 use tidemark_host::DiskPath;
 use tidemark_protocol::transaction::RECORD_BYTES_MAX;
 use tidemark_protocol::{
-    Failure, LocalId, PAGE_SIZE, PageNo, Position, Transaction, TransactionBuilder,
+    Failure, LocalId, PAGE_SIZE, PageNo, Position, StateChecksum, Transaction, TransactionBuilder,
     TransactionHeader,
 };
 use tidemark_replication::stream::SourceMessage;
@@ -94,7 +94,7 @@ impl ReceivedPages {
     ) -> Result<Option<Transaction>, Failure> {
         let (next, pages_after) = self.image.ok_or_else(|| malformed("it has no image"))?;
         let hashes = self.hashes.iter().take(pages_after as usize);
-        if hashes.fold(0, |sum, hash| sum ^ hash) != next.checksum.0 {
+        if StateChecksum::of(hashes) != next.checksum {
             return Err(malformed(format!("its pages are not those of {next}")));
         }
         if next == self.base {

@@ -395,10 +395,9 @@ impl Draft {
     /// Returns the size of the state.
     fn finish(self) -> io::Result<u64> {
         // The checksum that was compared must be that of exactly the pages which the file keeps.
-        let of_pages = self.hashes.iter().fold(0, |sum, hash| sum ^ hash);
         assert_eq!(
             self.checksum,
-            StateChecksum(of_pages),
+            StateChecksum::of(&self.hashes),
             "the checksum of a rebuilt state is not that of its pages"
         );
         self.written?;

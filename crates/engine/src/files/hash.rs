@@ -34,7 +34,7 @@ impl PageHashes {
     /// Wraps the page hashes of a state, page 1 first.
     pub(crate) fn of(hashes: Vec<u64>) -> Self {
         Self {
-            checksum: StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash)),
+            checksum: StateChecksum::of(&hashes),
             hashes,
             changed: Vec::new(),
         }

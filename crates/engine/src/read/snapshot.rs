@@ -130,10 +130,7 @@ impl Snapshot {
 
     /// The checksum recomputed from all pages.
     pub fn checksum(&mut self) -> Result<StateChecksum, EngineError> {
-        let hashes = self.hashes()?;
-        Ok(StateChecksum(
-            hashes.into_iter().fold(0, |sum, hash| sum ^ hash),
-        ))
+        Ok(StateChecksum::of(&self.hashes()?))
     }
 
     pub(crate) fn read(&self, page: PageNo, into: &mut [u8; PAGE_SIZE]) -> Result<(), EngineError> {

@@ -195,7 +195,7 @@ impl ImageReceiver {
         let (target, page_count) = self.target()?;
         let mut hashes = self.hashes();
         hashes.resize(page_count as usize, 0);
-        let computed = StateChecksum(hashes.iter().fold(0, |sum, hash| sum ^ hash));
+        let computed = StateChecksum::of(&hashes);
         if computed == target.checksum {
             return Ok(hashes);
         }

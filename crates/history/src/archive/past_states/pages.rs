@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tidemark_archive::{ArchiveError, History, State};
 use tidemark_engine::{Database, Snapshot, StatePages, UnusedSpace, page_hash};
 use tidemark_host::{DiskFile, DiskPath};
-use tidemark_protocol::{PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use crate::archive::files::failed;
 use crate::archive::{PAGES, disk_space};
@@ -196,8 +196,8 @@ impl Content {
             true
         })?;
         // The checksum differs if the history lacks a transaction after `position`.
-        let checksum = near.hashes.iter().fold(0, |sum, hash| sum ^ hash);
-        Ok((checksum == position.checksum.0).then(|| Self::new(Source::Near(near))))
+        let checksum = StateChecksum::of(near.hashes.iter());
+        Ok((checksum == position.checksum).then(|| Self::new(Source::Near(near))))
     }
 
     /// Makes the state readable. If it is built on the live database, takes a new snapshot and fetches the pages overwritten since

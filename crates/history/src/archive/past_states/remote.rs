@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tidemark_archive::State;
 use tidemark_engine::{Database, Options, page_hash};
 use tidemark_host::{DiskFile, DiskPath};
-use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{Failure, LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
 
 use super::pages::snapshot_of;
 use super::{PastPages, PastState, StateRequest};
@@ -84,7 +84,7 @@ impl Archive {
     ) -> Result<PastPages, HistoryError> {
         let (database, position) = remote.key();
         let hashes = remote.hashes().await.map_err(HistoryError::Remote)?;
-        if hashes.iter().fold(0, |sum, hash| sum ^ hash) != position.checksum.0 {
+        if StateChecksum::of(&hashes) != position.checksum {
             return Err(corruption_error("the table of hashes"));
         }
         let (root, path) = (self.root.clone(), self.scratch(database));
