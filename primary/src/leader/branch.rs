@@ -48,7 +48,7 @@ impl Leader<'_> {
         if let Some(created) = self.find_earlier_creation(&name, request).await? {
             return Ok(Plan::Done(created));
         }
-        let (catalogue, handle, found) = self.find_past(source, at, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(source, at, call).await?;
         let entry = catalogue.get(handle.id());
         let entry = entry.ok_or_else(|| Failure::no_database(source))?;
         let (database, position) = (found.stay.id, found.position);

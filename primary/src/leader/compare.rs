@@ -8,7 +8,7 @@ use tidemark_host::Deadline;
 use tidemark_moves::past::FoundState;
 use tidemark_protocol::difference::{CompareQuery, Comparison};
 use tidemark_protocol::node::{Moment, Preview};
-use tidemark_protocol::{Bookmark, DatabaseId, Failure, Position};
+use tidemark_protocol::{Bookmark, Call, DatabaseId, Failure, Position};
 use tidemark_watch::{CompareError, ComparedState, Detail, differences};
 
 use super::Leader;
@@ -33,13 +33,13 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         to: Moment,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<Preview, Failure> {
         let query = CompareQuery {
             from: Some(to),
             ..CompareQuery::default()
         };
-        let compared = self.compare(uuid, uuid, query, deadline).await?;
+        let compared = self.compare(uuid, uuid, query, call).await?;
         Ok(Preview {
             past: compared.from_bookmark,
             present: compared.to_bookmark,
@@ -53,10 +53,11 @@ impl Leader<'_> {
         uuid: DatabaseId,
         other: DatabaseId,
         query: CompareQuery,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<Comparison, Failure> {
-        let from = self.find_side(other, query.from, deadline).await?;
-        let to = self.find_side(uuid, query.to, deadline).await?;
+        let deadline = Deadline::of(&call);
+        let from = self.find_side(other, query.from, call).await?;
+        let to = self.find_side(uuid, query.to, call).await?;
         let catalogue = self.catalogue.require()?;
         let entry = catalogue.get(from.handle.id());
         let from_database = entry
@@ -116,10 +117,10 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         moment: Option<Moment>,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<Side, Failure> {
         if moment.is_some() {
-            let (_, handle, found) = self.find_past(uuid, moment, deadline).await?;
+            let (_, handle, found) = self.find_past(uuid, moment, call).await?;
             let (position, past) = (found.position, Some(found));
             return Ok(Side {
                 handle,
@@ -127,7 +128,7 @@ impl Leader<'_> {
                 position,
             });
         }
-        let deadline = step_deadline(deadline);
+        let deadline = step_deadline(Deadline::of(&call));
         let (_, handle) = within(deadline, self.open(uuid, deadline)).await??;
         within(deadline, handle.caught_up()).await??;
         let (position, past) = (present_position(&handle)?, None);

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tidemark_catalogue::Catalogue;
 use tidemark_engine::{Control, ReadError, genesis_position};
 use tidemark_host::Deadline;
-use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
 use tidemark_protocol::node::{Answer, Moment, Outcome, Restored};
 use tidemark_protocol::{Bookmark, Call, DatabaseId, Execute, Exported, Failure, FailureKind};
@@ -14,7 +12,7 @@ use tidemark_replication::read::export_failure;
 
 use super::{Leader, Pending};
 use crate::failures::{read_failure, within};
-use crate::pipeline::{DatabaseHandle, WriteResult};
+use crate::pipeline::WriteResult;
 use crate::stall_timeout::{commit_deadline, step_deadline, with_stall_timeout};
 
 impl Leader<'_> {
@@ -23,12 +21,10 @@ impl Leader<'_> {
         &self,
         uuid: DatabaseId,
         moment: Moment,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<Bookmark, Failure> {
-        let (catalogue, handle) = self.open(uuid, deadline).await?;
-        let search = &mut Search::new(&*self.history, deadline);
-        let found = self.history.find(&catalogue, &handle, moment, search);
-        Ok(found.await?.bookmark(catalogue.bookmark_key()))
+        let (catalogue, _, found) = self.find_past(uuid, moment, call).await?;
+        Ok(found.bookmark(catalogue.bookmark_key()))
     }
 
     pub(crate) async fn export_past(
@@ -36,10 +32,11 @@ impl Leader<'_> {
         uuid: DatabaseId,
         at: Moment,
         options: DumpOptions,
-        deadline: Deadline,
+        call: Call,
         mut output: DumpOutput,
     ) -> Result<Exported, Failure> {
-        let (catalogue, handle, found) = self.find_past(uuid, at, deadline).await?;
+        let deadline = Deadline::of(&call);
+        let (catalogue, handle, found) = self.find_past(uuid, at, call).await?;
         let permit = self.databases.begin_export()?;
         let state = self.history.open(&handle, &found, deadline).await?;
         // Dropping this future drops the progress counter, which cancels the SQL thread's work.
@@ -67,8 +64,7 @@ impl Leader<'_> {
         deadline: Deadline,
     ) -> Result<Answer, Failure> {
         let (uuid, limit) = (request.database, request.time_max());
-        self.check_visible(uuid, past, request.call).await?;
-        let (catalogue, handle, found) = self.find_past(uuid, past, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(uuid, past, request.call).await?;
         let database = handle.id();
         let state = self.history.open(&handle, &found, deadline).await?;
         let (answer, served_by) = (self.context.answer, self.context.served_by.clone());
@@ -120,7 +116,7 @@ impl Leader<'_> {
         call: Call,
     ) -> Result<Restored, Failure> {
         let deadline = Deadline::of(&call);
-        let (catalogue, handle, found) = self.find_past(uuid, to, deadline).await?;
+        let (catalogue, handle, found) = self.find_past(uuid, to, call).await?;
         let database = handle.id();
         let (key, position) = (*catalogue.bookmark_key(), found.position);
         let if_newest = if_newest.map(|it| it.verify(&key, uuid)).transpose();
@@ -176,30 +172,6 @@ impl Leader<'_> {
         })?;
         tracing::info!(%database, to = %position, now = %written.position, "database restored");
         Ok(restored(written.position, previous))
-    }
-
-    /// Opens a database and finds a past state of it, or without a moment the present one.
-    pub(super) async fn find_past(
-        &self,
-        uuid: DatabaseId,
-        moment: impl Into<Option<Moment>>,
-        deadline: Deadline,
-    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
-        let deadline = step_deadline(deadline);
-        let found = async {
-            let (catalogue, handle) = self.open(uuid, deadline).await?;
-            let search = &mut Search::new(&*self.history, deadline);
-            let found = match moment.into() {
-                Some(moment) => {
-                    self.history
-                        .find(&catalogue, &handle, moment, search)
-                        .await?
-                }
-                None => self.history.present(&catalogue, &handle, search).await?,
-            };
-            Ok((catalogue, handle, found))
-        };
-        within(deadline, found).await?
     }
 }
 

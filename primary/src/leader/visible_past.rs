@@ -1,38 +1,69 @@
-//! Keeps the states from before a token was made away from it.
+//! Finds past states, and keeps those from before a token was made away from it.
 //!
 //! A token sees the state that was the newest at [`Call::since_ms`], and all later ones. Where the history cannot tell, it is refused.
 
+use std::sync::Arc;
+
+use tidemark_catalogue::Catalogue;
 use tidemark_engine::genesis_position;
 use tidemark_host::{Deadline, timestamp};
+use tidemark_moves::past::{FoundState, Search};
 use tidemark_protocol::node::{HistoryList, HistoryQuery};
 use tidemark_protocol::{Call, DatabaseId, Failure, FailureKind, Moment};
 
 use super::Leader;
+use crate::failures::within;
+use crate::pipeline::DatabaseHandle;
+use crate::stall_timeout::step_deadline;
 
 impl Leader<'_> {
-    /// Fails unless the caller may see the state at a moment.
-    pub(crate) async fn check_visible(
+    /// Opens a database and finds a past state that the caller may see, or without a moment the
+    /// present one.
+    pub(super) async fn find_past(
         &self,
         uuid: DatabaseId,
+        moment: impl Into<Option<Moment>>,
+        call: Call,
+    ) -> Result<(Arc<Catalogue>, Arc<DatabaseHandle>, FoundState), Failure> {
+        let deadline = step_deadline(Deadline::of(&call));
+        let found = async {
+            let (catalogue, handle) = self.open(uuid, deadline).await?;
+            let search = &mut Search::new(&*self.history, deadline);
+            let Some(at) = moment.into() else {
+                let found = self.history.present(&catalogue, &handle, search).await?;
+                return Ok((catalogue, handle, found));
+            };
+            let found = self.history.find(&catalogue, &handle, at, search).await?;
+            if call.since_ms > 0 {
+                Box::pin(self.check_visible(&catalogue, &handle, &found, at, call)).await?;
+            }
+            Ok((catalogue, handle, found))
+        };
+        within(deadline, found).await?
+    }
+
+    /// Fails unless the caller may see `found`, which is the state at the moment `at`.
+    async fn check_visible(
+        &self,
+        catalogue: &Catalogue,
+        handle: &Arc<DatabaseHandle>,
+        found: &FoundState,
         at: Moment,
         call: Call,
     ) -> Result<(), Failure> {
-        if call.since_ms == 0 {
-            return Ok(());
-        }
-        let deadline = Deadline::of(&call);
-        let (catalogue, handle, found) = self.find_past(uuid, at, deadline).await?;
+        let deadline = step_deadline(Deadline::of(&call));
         let known = [Some(genesis_position()), handle.database().position()];
         if is_visible(&found.stay.created_at, call)
-            || (found.stay.uuid == uuid && known.contains(&Some(found.position)))
+            || (found.stay.uuid == handle.uuid() && known.contains(&Some(found.position)))
         {
             return Ok(());
         }
         let archive = self.history.archive();
         let horizon_ms = archive.map_err(|_| too_early(call))?.horizon_ms();
         let since = Moment::Time(call.since_ms.max(horizon_ms));
-        let may_see = match self.find_past(uuid, since, deadline).await {
-            Ok((.., first)) => {
+        let search = &mut Search::new(&*self.history, deadline);
+        let may_see = match self.history.find(catalogue, handle, since, search).await {
+            Ok(first) => {
                 first.stay.uuid == found.stay.uuid && found.position.reached(&first.position)
             }
             Err(failure) if failure.kind != FailureKind::BadRequest => return Err(failure),
@@ -43,7 +74,7 @@ impl Leader<'_> {
                     schema_only: false,
                     limit: 1,
                 };
-                let list = self.history.list(&catalogue, &handle, query, deadline);
+                let list = self.history.list(catalogue, handle, query, deadline);
                 let entries = list.await?.entries;
                 entries.iter().any(|it| is_visible(&it.time, call))
             }
@@ -65,6 +96,9 @@ impl Leader<'_> {
         query: HistoryQuery,
         call: Call,
     ) -> Result<HistoryList, Failure> {
+        if query.until.is_some() && call.since_ms > 0 {
+            self.find_past(uuid, query.until, call).await?;
+        }
         let deadline = Deadline::of(&call);
         let (catalogue, handle) = self.open(uuid, deadline).await?;
         let list = self.history.list(&catalogue, &handle, query, deadline);

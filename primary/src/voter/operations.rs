@@ -40,7 +40,6 @@ impl Admin for Primary {
                 | Operation::Restore(..)
                 | Operation::Move(_, MoveAction::Start(_) | MoveAction::Cancel)
         );
-        let past_states = operation.past_states();
         let work = match self.dispatch(call, operation) {
             Work::AtAnyNode(work) => return work.await,
             Work::AtLeader(work) => work,
@@ -51,13 +50,7 @@ impl Admin for Primary {
             false => self.confirmed_leader(deadline).await?,
         };
         let request = call.request.filter(|_| stores_answer);
-        let checks = async {
-            for (database, at) in past_states {
-                within(deadline, leader.check_visible(database, at, call)).await??;
-            }
-            leader.check_not_answered(request).await
-        };
-        let pending = match Box::pin(checks).await {
+        let pending = match Box::pin(leader.check_not_answered(request)).await {
             Ok(()) => work(leader).await,
             Err(failure) => Pending::unconfirmed(Err(failure)),
         };
@@ -103,7 +96,7 @@ impl Primary {
                 self.export_database(id, options, deadline, output).await
             }),
             Operation::ExportPast(id, at, options, output) => change(move |leader| async move {
-                let export = leader.export_past(id, at, options, deadline, output);
+                let export = leader.export_past(id, at, options, call, output);
                 within(deadline, export).await?
             }),
             Operation::Pull(id, wanted, output) => change(move |leader| async move {
@@ -111,16 +104,18 @@ impl Primary {
                 pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
             }),
             Operation::BookmarkAt(id, at) => read(move |leader| async move {
-                within(deadline, leader.bookmark_at(id, at, deadline)).await?
+                within(deadline, leader.bookmark_at(id, at, call)).await?
             }),
             Operation::History(id, query) => read(move |leader| async move {
                 within(deadline, leader.list_history(id, query, call)).await?
             }),
-            Operation::Preview(id, to) => read(move |leader| async move {
-                within(deadline, leader.preview(id, to, deadline)).await?
-            }),
+            Operation::Preview(id, to) => {
+                read(
+                    move |leader| async move { within(deadline, leader.preview(id, to, call)).await? },
+                )
+            }
             Operation::Compare(id, other, query) => read(move |leader| async move {
-                within(deadline, leader.compare(id, other, query, deadline)).await?
+                within(deadline, leader.compare(id, other, query, call)).await?
             }),
             Operation::Restore(id, to, if_newest) => {
                 at_leader(

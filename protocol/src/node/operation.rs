@@ -199,29 +199,6 @@ impl Operation {
         Rule { right, target, exposes, event }
     }
 
-    /// Returns the past states that the operation names. The leader checks them against [`Call::since_ms`](super::Call::since_ms).
-    pub fn past_states(&self) -> Vec<(DatabaseId, Moment)> {
-        if let Self::Compare(id, other, query) = self {
-            let sides = [Some(*other).zip(query.from), Some(*id).zip(query.to)];
-            return sides.into_iter().flatten().collect();
-        }
-        let (Self::ExportPast(id, at, ..)
-        | Self::BookmarkAt(id, at)
-        | Self::History(
-            id,
-            HistoryQuery {
-                until: Some(at), ..
-            },
-        )
-        | Self::Preview(id, at)
-        | Self::Restore(id, at, _)
-        | Self::Branch(id, Some(at), _)) = self
-        else {
-            return Vec::new();
-        };
-        vec![(*id, *at)]
-    }
-
     /// Whether the operation changes nothing. An operation that is not listed here is refused in a read-only request.
     pub fn only_reads(&self) -> bool {
         matches!(
