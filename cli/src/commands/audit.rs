@@ -102,6 +102,9 @@ fn table(lines: Vec<Line<'_>>, with_node: bool) -> String {
         let object = entry.object.filter(|name| !name.is_empty());
         let object = object.or_else(|| entry.database.map(|id| id.to_string()));
         let object = match (object, entry.source) {
+            (Some(object), Some(token)) if entry.action == "mint" => {
+                format!("token {token} for {object}")
+            }
             (Some(object), Some(source)) => format!("{object}, out of {source}"),
             (object, _) => object.unwrap_or_default(),
         };

@@ -337,7 +337,7 @@ fn configuration(database: &Database) -> Value {
 }
 
 /// Refuses unsupported properties that are set. Clients also send unused ones, as null, false or empty.
-pub(super) fn refuse_unsupported(properties: &Map<String, Value>) -> Result<(), Failure> {
+fn refuse_unsupported(properties: &Map<String, Value>) -> Result<(), Failure> {
     let is_unused =
         |value: &Value| value.is_null() || *value == json!(false) || *value == json!("");
     // Turso's CLI sends `image: "latest"` by default.

@@ -4,6 +4,8 @@
 //! permission, which minting requires, so its holder cannot evade a revocation by minting a replacement. Only a token for a migration
 //! has it, for one database and a limited time.
 
+use std::collections::BTreeSet;
+
 use axum::response::Response;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
@@ -13,7 +15,6 @@ use tidemark_protocol::table_rights::TableRule;
 use tidemark_protocol::{CellId, Failure, Right, Rights};
 use tidemark_router::forwarder::Effect;
 
-use super::databases::refuse_unsupported;
 use super::{Call, refuse, success, unsupported};
 use crate::databases::flag;
 
@@ -26,6 +27,28 @@ struct TokenRequest {
     fine_grained_permissions: Option<Vec<TableRule>>,
     #[serde(flatten)]
     others: Map<String, Value>,
+}
+
+impl TokenRequest {
+    /// Refuses whatever is not honoured, even if it is empty. Ignoring a restriction would give the
+    /// token more rights than requested.
+    fn check(&self) -> Result<(), Failure> {
+        let permissions = self.permissions.iter().flatten();
+        let permissions = permissions
+            .filter(|(name, it)| *name != "read_attach" || it["databases"].get(0).is_some());
+        if let Some((name, _)) = permissions.chain(&self.others).next() {
+            return Err(unsupported(
+                &format!("'{name}' in the body of a request for a token"),
+                "there is no ATTACH, rules for tables belong in fine_grained_permissions, and \
+                 expiration, authorization and history belong in the URL",
+            ));
+        }
+        if self.fine_grained_permissions.as_deref() == Some(&[]) {
+            let reason = "an empty list allows nothing: leave it out to allow all tables";
+            return Err(invalid_property("fine_grained_permissions", reason));
+        }
+        Ok(())
+    }
 }
 
 fn not_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<TableRule>>, D::Error> {
@@ -57,35 +80,8 @@ impl Call<'_> {
 
     async fn sign(&self, key: &SigningKey, database: Option<&str>) -> Result<Response, Failure> {
         let asked: TokenRequest = self.read()?;
-        // Refuse unknown options: ignoring a restriction would give the token more permissions than requested.
-        refuse_unsupported(&asked.others)?;
-        let mut parameters =
-            form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
-        let known = ["expiration", "authorization", "history"];
-        if let Some((name, value)) =
-            parameters.find(|(name, value)| value.is_empty() || !known.contains(&&**name))
-        {
-            return Err(unsupported(
-                &format!("the parameter '{name}' with the value '{value}'"),
-                "a token takes expiration, authorization and history, and none may be empty",
-            ));
-        }
-        let mut permissions = asked.permissions.into_iter().flatten();
-        if let Some((name, _)) =
-            permissions.find(|(name, it)| name != "read_attach" || it["databases"].get(0).is_some())
-        {
-            let advice =
-                "there is no ATTACH, and rules for tables belong in fine_grained_permissions";
-            return Err(unsupported(&format!("the permission {name}"), advice));
-        }
-        if asked
-            .fine_grained_permissions
-            .as_ref()
-            .is_some_and(Vec::is_empty)
-        {
-            let reason = "an empty list allows nothing: leave it out to allow all tables";
-            return Err(invalid_property("fine_grained_permissions", reason));
-        }
+        asked.check()?;
+        self.check_token_parameters()?;
         let rights: &[Right] = match self.parameter("authorization").as_deref() {
             None | Some("full-access") => &[Right::Schema],
             Some("read-only") => &[Right::Read],
@@ -163,6 +159,21 @@ impl Call<'_> {
         }
         self.caller.audit_minting(named, id).await;
         Ok(success(&json!({ "jwt": token })))
+    }
+
+    /// Refuses a parameter that is unknown, empty or repeated, because it would be ignored.
+    fn check_token_parameters(&self) -> Result<(), Failure> {
+        let mut unused = BTreeSet::from(["expiration", "authorization", "history"]);
+        let query = self.head.uri.query().unwrap_or_default();
+        for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+            if value.is_empty() || !unused.remove(&*name) {
+                return Err(unsupported(
+                    &format!("the parameter '{name}' with the value '{value}'"),
+                    "a token takes expiration, authorization and history, each once and not empty",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the requested lifetime of the new token, in seconds.
