@@ -97,17 +97,14 @@ impl BackupStore {
         &self,
         databases: &[LocalId],
     ) -> Result<Vec<String>, BackupError> {
-        let root = String::from_iter(
-            self.prefix
-                .parts()
-                .map(|part| format!("{}/", part.as_ref())),
-        );
+        let root = format!("{}/", self.prefix);
         let mut found = Vec::new();
-        for backup in self.list_versions(&root, "/").await? {
-            let mut folders =
-                Vec::from_iter(databases.iter().map(|id| format!("{backup}{FILES}{id}/")));
-            folders.push(format!("{backup}{BATCHES}"));
-            for folder in folders {
+        for backup in self
+            .list_versions(root.trim_start_matches('/'), "/")
+            .await?
+        {
+            let files = databases.iter().map(|id| format!("{backup}{FILES}{id}/"));
+            for folder in Vec::from_iter(files.chain([format!("{backup}{BATCHES}")])) {
                 found.extend(self.list_versions(&folder, "").await?);
             }
         }
