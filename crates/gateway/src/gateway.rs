@@ -96,7 +96,6 @@ pub struct Gateway {
     pub request_load: Meter<DatabaseId>,
     pub transfer_resources: Arc<TransferResources>,
     pub authenticator: Authenticator,
-    has_token_keys: bool,
     has_apps: bool,
     served_by: HeaderValue,
 }
@@ -152,7 +151,6 @@ impl Gateway {
             region: identity.region,
             regions: config.regions,
             authenticator: Authenticator::new(config.keyring, &config.urls),
-            has_token_keys: config.has_token_keys,
             has_apps: config.apps.is_some(),
             served_by,
             environment,
@@ -244,13 +242,25 @@ impl Gateway {
         Ok(())
     }
 
+    /// Refuses to revoke a whole token that none of this node's keys has signed, such as that of
+    /// an app's user. It would stay valid.
+    pub fn check_revocable(&self, token: &str) -> Result<(), Failure> {
+        if self.authenticator.keyring.has_signed(token) {
+            return Ok(());
+        }
+        Err(Failure::bad_request(
+            "Nothing is revoked, because no key in this node's --token-key-file has signed the \
+             token. The token of an app's user cannot be revoked, and ends when it expires",
+        ))
+    }
+
     /// Refuses a suspension or a rotation that could stop no client. Neither holds for a client
     /// that may administer the database, as all do that have a plain token or need none.
     pub fn check_restriction(&self, edit: &EditDatabase) -> Result<(), Failure> {
         let suspends = edit.access.is_some_and(|it| it != DatabaseAccess::Full)
             && edit.unless_access != Some(DatabaseAccess::Full);
         let stops_nobody = edit.rotates_tokens || (suspends && !self.has_apps);
-        if stops_nobody && !self.has_token_keys {
+        if stops_nobody && !self.authenticator.keyring.has_keys() {
             return Err(Failure::bad_request(
                 "This would stop no client: this node accepts no signed tokens, so each of its clients is an administrator. \
                  Give the nodes --token-key-file, and the clients signed tokens",

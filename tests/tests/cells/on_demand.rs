@@ -5,7 +5,7 @@ use std::process::Command;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, Cells, Node, Point, Reply, flip_bit, wait};
+use tidemark_tests::{Api, Cells, Claims, Node, Point, Reply, SigningKey, flip_bit, wait};
 
 use crate::node_program;
 
@@ -366,10 +366,13 @@ async fn cell_that_lost_data_is_refused_until_it_is_recovered() {
 async fn revoked_token_is_refused_after_a_change_of_leader_and_after_a_restart() {
     let mut cluster = Cells::start(node_program(), &[("WEUR", 3)]).await;
     create(&cluster.api(0).await, "shop", 0).await;
-    let [private, public] =
-        ["private", "public"].map(|name| cluster.directory().join(name).display().to_string());
-    std::fs::write(&public, run(&["token", "key", "--out", &private])).expect("write the key");
-    let token = run(&["token", "create", "--key", &private, "--read", "shop"]);
+    let key = SigningKey::generate();
+    let public = cluster.directory().join("public").display().to_string();
+    std::fs::write(&public, key.public_pem()).expect("write the key");
+    let token = key.sign(&Claims {
+        jti: Some("lost".to_owned()),
+        ..Claims::default()
+    });
     cluster
         .add_replica("ENAM", 0, &[ASKED, "--token-key-file", &public])
         .await;
@@ -390,7 +393,7 @@ async fn revoked_token_is_refused_after_a_change_of_leader_and_after_a_restart()
     })
     .await;
     let urls = format!("{leader},{leader}");
-    run(&["token", "revoke", &token, "--url", &urls]);
+    run(&["token", "revoke", "--jti", "lost", "--url", &urls]);
     wait::soon("a refusal", async || {
         (read(replica).await.status == 401).then_some(())
     })

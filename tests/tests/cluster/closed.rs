@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use tidemark_tests::{Authority, Node, program, wait};
+use tidemark_tests::{Authority, Claims, Node, QueryTokens, SigningKey, program, wait};
 
 use crate::node_program;
 
@@ -114,4 +114,32 @@ async fn a_replica_with_tls_follows_no_leader_without_it() {
     let mut replica = node(home.path(), "replica", &words);
     replica.start();
     logs(&replica, "has no TLS").await;
+}
+
+/// The token of an app's user is such a token, and a revocation would leave it valid.
+#[tokio::test(flavor = "multi_thread")]
+async fn token_that_no_key_of_the_nodes_has_signed_is_not_revoked() {
+    let chat = QueryTokens::start(node_program(), &[]).await;
+    let node = &chat.cluster.primary;
+    let run = async |words: &[&str]| {
+        let words = [&["token"][..], words, &["--token", QueryTokens::TOKEN]].concat();
+        node.command(&node.data(), &words).await
+    };
+    for (key, id, is_revoked) in [
+        (&SigningKey::generate(), "of-a-user", false),
+        (&chat.key, "of-the-nodes", true),
+    ] {
+        let claims = Claims {
+            jti: Some(id.to_owned()),
+            ..Claims::default()
+        };
+        // A token is revoked even if this release refuses its claims.
+        let token = key.sign_with(&claims, &[("history", serde_json::Value::Null)]);
+        let done = run(&["revoke", &token]).await;
+        assert_eq!(done.status.success(), is_revoked, "{done:?}");
+        let said = String::from_utf8_lossy(&done.stderr);
+        assert_eq!(said.contains("Nothing is revoked"), !is_revoked, "{said}");
+        let list = run(&["list"]).await.stdout;
+        assert_eq!(String::from_utf8_lossy(&list).contains(id), is_revoked);
+    }
 }

@@ -65,9 +65,14 @@ impl NodeArgs {
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let text = args.revoked.as_deref().unwrap_or_default().trim();
     let token = (args.jti.as_deref()).map_or_else(|| parse_revoked_token(text), by_identifier)?;
-    let revoke = async |node: &NodeClient| node.revoke_token(&token).await;
-    let RevokedToken { id, .. } = args.node.send(revoke).await?;
-    if args.jti.is_none() && id != text {
+    let RevokedToken { id, expires } = token;
+    // Only a node knows whether its keys have signed the token, so it gets all of it.
+    let whole = Some(text).filter(|_| args.jti.is_none() && id != text);
+    let body = serde_json::json!({ "id": id, "expires": expires, "token": whole });
+    let path = "/tidemark/v1/tokens/revoked";
+    let revoke = async |node: &NodeClient| node.post_json::<serde_json::Value>(path, &body).await;
+    args.node.send(revoke).await?;
+    if whole.is_some() {
         return Ok(format!("token {id} is revoked\n"));
     }
     // Nodes do not store the valid tokens, so nobody knows whether one has this identifier.
@@ -106,7 +111,7 @@ fn by_identifier(id: &str) -> anyhow::Result<RevokedToken> {
 /// Returns the revocation of a token that is given whole, or by an identifier of `token create`.
 fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
     let parts: Vec<_> = text.split('.').collect();
-    let [header, claims, _] = parts[..] else {
+    let [_, claims, _] = parts[..] else {
         // The text may be a secret, so the error does not repeat it.
         let is_digit = |it: u8| matches!(it, b'0'..=b'9' | b'a'..=b'f');
         ensure!(
@@ -125,12 +130,6 @@ fn parse_revoked_token(text: &str) -> anyhow::Result<RevokedToken> {
         serde_json::from_value::<Claims>(claims.into()).ok()
     });
     let claims = claims.context("this has the form of a signed token, but cannot be read")?;
-    let header = BASE64_URL_SAFE_NO_PAD.decode(header).unwrap_or_default();
-    let header: serde_json::Value = serde_json::from_slice(&header).unwrap_or_default();
-    ensure!(
-        header["alg"] == "EdDSA" || header["alg"] == "Ed25519",
-        "nothing is revoked, because nodes revoke only tokens with an Ed25519 signature. That of an app's user ends when it expires"
-    );
     let Some(id) = claims.jti else {
         bail!("the token has no identifier (jti): to revoke it, change the key that signed it");
     };
@@ -164,10 +163,6 @@ mod tests {
         for unknown in ["", "0123", "contractor", "alice.jwt", &"0A".repeat(16)] {
             assert!(parse_revoked_token(unknown).is_err(), "{unknown}");
         }
-        let [header, body] =
-            [r#"{"alg":"RS256"}"#, r#"{"jti":"0123"}"#].map(|it| BASE64_URL_SAFE_NO_PAD.encode(it));
-        let of_user = parse_revoked_token(&format!("{header}.{body}.c2ln")).unwrap_err();
-        assert!(of_user.to_string().contains("Ed25519"), "{of_user}");
         assert_eq!(
             parse_revoked_token(&key.sign(&claims)).unwrap(),
             known(Some(7))

@@ -1,8 +1,10 @@
 //! Lists and revokes signed tokens. Both need permission to administer all databases.
 
 use axum::body::Body;
+use serde_json::Value;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
+use tidemark_protocol::d1::parsed;
 use tidemark_protocol::node::RevokedToken;
 use tidemark_protocol::{Operation, Right};
 use tidemark_router::forwarder::Effect;
@@ -24,6 +26,9 @@ pub(crate) async fn revoke(call: Call<'_>, body: Body) -> Reply {
     let body = gateway.read_body(head, body, &options).await?;
     let token = &RevokedToken::parse(&body.bytes)?;
     gateway.check_identifier(&token.id)?;
+    if let Some(whole) = parsed::<Value>(&body.bytes)?["token"].as_str() {
+        gateway.check_revocable(whole)?;
+    }
     let revoke = |options| async move {
         let () = caller
             .change(Operation::Revoke(token.clone()), &options)

@@ -117,7 +117,17 @@ impl Keyring {
 
     /// Whether there are neither tokens nor keys.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.tokens.load().is_empty() && self.0.signatures.load().keys.is_empty()
+        self.0.tokens.load().is_empty() && !self.has_keys()
+    }
+
+    /// Whether there are keys for signed tokens.
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.0.signatures.load().keys.is_empty()
+    }
+
+    /// Whether one of the keys has signed the token, whatever its claims are.
+    pub(crate) fn has_signed(&self, token: &str) -> bool {
+        self.0.signatures.load().keys.has_signed(token)
     }
 
     /// Returns the principal of a token that allows everything.

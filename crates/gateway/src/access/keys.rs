@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::prelude::{BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD};
 use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidemark_apps::jwt::{self, Key, Token};
@@ -95,6 +96,11 @@ impl TokenKeys {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn has_signed(&self, token: &str) -> bool {
+        let token = Token::<IgnoredAny>::parse(token);
+        token.is_some_and(|it| self.0.iter().any(|key| it.verify(key, "EdDSA").is_some()))
     }
 
     /// Returns the claims of a token that one of the keys has signed. The caller checks its times and its audience.
