@@ -53,6 +53,8 @@ pub struct PrimaryConfig {
     /// The random identity of the data directory. It is generated when `directory` is created, and stored in it.
     pub incarnation: Incarnation,
     pub region: Region,
+    /// Whether the operator has named `region`, which is otherwise only a default.
+    pub names_region: bool,
     /// The region in which the leader should be. `None`: any.
     pub lead_in: Option<Region>,
     /// How long a voter in `leader_region_line` must keep up before leadership is transferred to it. The default is 30 s.
@@ -121,6 +123,7 @@ impl PrimaryConfig {
             node,
             incarnation,
             region,
+            names_region: true,
             lead_in: None,
             lead_in_wait: LEAD_IN_DELAY,
             advertise,
@@ -147,6 +150,15 @@ impl PrimaryConfig {
             backup_test_bytes: BACKUP_TEST_BYTES,
             backup_stop_wait: BACKUP_STOP_WAIT,
             is_rehearsal: false,
+        }
+    }
+
+    /// Returns the region by which the cell judges this node. If the operator has named none, the
+    /// node gets no further database of a jurisdiction, but keeps those that `region` allows.
+    pub(crate) fn declared_region(&self) -> Region {
+        match self.names_region {
+            true => self.region.clone(),
+            false => Region::unknown(),
         }
     }
 

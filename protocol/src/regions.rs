@@ -27,6 +27,14 @@ const REGIONS: [(&str, &[&str]); 4] = [
 /// Longest name of a jurisdiction, in bytes.
 const JURISDICTION_BYTES_MAX: usize = 32;
 
+impl Region {
+    /// The region of a node that names none. It lies in no jurisdiction, because the node may be
+    /// anywhere.
+    pub fn unknown() -> Self {
+        "UNKNOWN".parse().expect("a region's name")
+    }
+}
+
 /// One region, as configured.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

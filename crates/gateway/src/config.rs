@@ -41,8 +41,6 @@ pub struct GatewayConfig {
     /// The tokens and keys that grant access. If there are none, every client may do everything, so the caller must listen on
     /// loopback addresses only.
     pub keyring: Keyring,
-    /// The node has a file of keys for signed tokens.
-    pub has_token_keys: bool,
     /// The apps whose end users may call named statements, and the folder for their issuers' keys.
     pub apps: Option<(Apps, DiskPath)>,
     /// The base URLs at which other nodes reach this one. To prevent DNS rebinding, a node without tokens accepts a GET only if its
@@ -78,7 +76,6 @@ impl GatewayConfig {
         Self {
             identity,
             keyring: Keyring::default(),
-            has_token_keys: false,
             apps: None,
             urls: Vec::new(),
             origins: Vec::new(),

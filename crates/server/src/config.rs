@@ -19,9 +19,9 @@ use tidemark_gateway::{Limits, SpoolConfig};
 use tidemark_host::budget::{Budget, Sizes};
 use tidemark_host::data_directory::SPOOL;
 use tidemark_host::{DiskPath, redact};
-use tidemark_protocol::NodeId;
 use tidemark_protocol::node::Role;
 use tidemark_protocol::render::AnswerBounds;
+use tidemark_protocol::{NodeId, Region};
 use tidemark_replication::DatabaseConfig;
 use tidemark_watch::{ChangesConfig, QueriesConfig};
 
@@ -44,8 +44,6 @@ pub const LISTEN_DEFAULT: SocketAddr =
 pub const PORT_DEFAULT: u16 = 8787;
 /// The default region of a voter.
 pub const REGION_DEFAULT: &str = "ENAM";
-/// The default region of a replica. It lies in no jurisdiction, because the replica may be anywhere.
-const REGION_UNKNOWN: &str = "UNKNOWN";
 
 /// How much of its Raft log a voter keeps. A simulation chooses small values, to reach rare paths often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,8 +83,9 @@ impl Config {
         settings.ignore_home_folder(std::env::var("TIDEMARK_HOME").ok().as_deref());
         let mut config = Self::default();
         if role == Role::Replica {
-            config.region = REGION_UNKNOWN.parse().expect("a region name");
+            config.region = Region::unknown();
         }
+        config.names_region = settings.region.is_some();
         if let Some(path) = file {
             let mut file = read_file(path)?;
             // Resolve the credentials folder relative to the configuration file, because the two are usually copied together.
@@ -95,6 +94,7 @@ impl Config {
             }
             // The legacy `archive` maps to one of two settings. Drop the file's value if a flag overrides it, or both could be set.
             file.archive.take_if(|_| settings.archive.is_some());
+            config.names_region |= file.region.is_some();
             file.apply_to(&mut config);
         }
         settings.apply_to(&mut config);

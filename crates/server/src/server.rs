@@ -232,6 +232,7 @@ impl Setup<'_> {
             voters: voters.collect(),
             join,
             home: config.home.clone(),
+            names_region: config.names_region,
             lead_in: config.lead_in.clone(),
             via: config.routes(),
             regions: config.regions.clone(),
@@ -356,7 +357,6 @@ impl Setup<'_> {
             queries: Some(Arc::new(queries)),
             statistics: Some(statistics),
             keyring: self.secrets.clients.clone(),
-            has_token_keys: config.token_key_file.is_some(),
             signing_key: self.secrets.signing_key.clone(),
             apps: config
                 .apps_file

@@ -31,7 +31,7 @@ impl Membership {
             incarnation: self.config.incarnation,
             url: self.config.advertise.clone(),
             replace: join.replace,
-            region: Some(self.config.region.clone()),
+            region: Some(self.config.declared_region()),
             knows_cells: true,
         };
         let mut targets = Targets::new(&join.url);

@@ -10,6 +10,9 @@
 //!    its Raft log first, followers purge theirs when they see the learner, and the node does not fetch that database's history.
 //! 6. A voter with a backup needs a store for each jurisdiction, in step 2 and at its start.
 //!
+//! A voter that names no region declares one outside all jurisdictions, which stops steps 2 and 3.
+//! It goes by its default region in step 4, so that it keeps the databases that it has.
+//!
 //! The lock `placement` keeps step 2 from running during step 3 or a change of the recorded regions.
 //!
 //! A member with no recorded region is accepted anywhere, so that a cell from the first release, or one restored elsewhere, can
@@ -236,6 +239,7 @@ impl Membership {
     fn check_region(&self, known: &CellLocation) -> Result<(), MembershipError> {
         let region = &self.config.region;
         let recorded = known.recorded.get(&self.config.incarnation);
+        let recorded = recorded.filter(|it| **it != self.config.declared_region());
         let outside = self.config.regions.outside(region, &known.jurisdictions);
         match (recorded, outside.into_iter().next()) {
             (Some(recorded), Some(jurisdiction)) if recorded != region => {

@@ -68,7 +68,10 @@ impl Membership {
     pub(crate) fn record_sole_member(&self) -> Vec<Statement> {
         let (now, (node, member)) = (self.timestamp(), self.config.this_member());
         let mut statements = members::replace_all(node, member.incarnation, &member.address, &now);
-        statements.push(set_region(member.incarnation, &self.config.region));
+        statements.push(set_region(
+            member.incarnation,
+            &self.config.declared_region(),
+        ));
         statements
     }
 

@@ -56,6 +56,8 @@ macro_rules! settings {
         #[derive(Clone, PartialEq, Debug)]
         pub struct Config {
             $(pub $field: $type,)*
+            /// Whether `region` was given. A voter without one gets no database of a jurisdiction.
+            pub names_region: bool,
             /// The program that converts files for imports and exports. No setting changes it. `None`: the node converts nothing.
             pub converter: Option<PathBuf>,
             /// If set, apps also accept test users, whose key is derived from this secret. No setting changes it.
@@ -72,7 +74,7 @@ macro_rules! settings {
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $($field: $default,)* converter: None, test_users: None, nodes_in_process: 1, log_bounds: None, backup_store: None, watch_bounds: None }
+                Self { $($field: $default,)* names_region: true, converter: None, test_users: None, nodes_in_process: 1, log_bounds: None, backup_store: None, watch_bounds: None }
             }
         }
 

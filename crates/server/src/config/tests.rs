@@ -39,7 +39,11 @@ fn problems(line: &[&str], role: Role) -> Vec<String> {
 #[test]
 fn sample_file_gives_the_defaults() {
     let config = load(SAMPLE, &[], Role::Primary).unwrap();
-    assert_eq!(config, Config::default());
+    let defaults = Config {
+        names_region: false,
+        ..Config::default()
+    };
+    assert_eq!(config, defaults);
 }
 
 #[test]

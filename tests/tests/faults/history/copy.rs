@@ -46,7 +46,7 @@ async fn cluster_begins_again_out_of_a_copy_elsewhere() {
     let key = key.to_str().expect("a plain path");
     let bound = format!("us=file://{}", home.path().join("bound").display());
     let told = ["--backup-key", key, "--backup-jurisdiction", &bound];
-    let words = [&["primary", "--backup", &place][..], &told].concat();
+    let words = [&["primary", "--region=ENAM", "--backup", &place][..], &told].concat();
     let words = words.into_iter().map(str::to_owned).collect();
     let directory = home.path().join("voter");
     let mut node = Node::new("voter", node_program().as_ref(), &directory, words);

@@ -216,7 +216,7 @@ async fn voter_with_a_backup_takes_no_jurisdiction_without_its_store() {
     );
     node.stop().await;
 
-    node.set_arguments(vec!["primary".to_owned()]);
+    node.set_arguments(["primary", "--region", "ENAM"].map(str::to_owned).into());
     node.start();
     node.ready().await;
     assert_eq!(create(&node).await.status, 200);
