@@ -20,3 +20,12 @@ CREATE INDEX due ON t (date(day, 'end of month'))
 ALTER TABLE t ADD last AS (date(day, 'end of month'))
 --> error: are not supported
 --sqlite> []
+ALTER TABLE t ADD quoted AS (printf('%j', day))
+--> error: use json_quote
+--sqlite> []
+ALTER TABLE t ADD escaped AS (format('%#q', day))
+--> error: use json_quote or quote
+--sqlite> []
+ALTER TABLE t ADD nth AS (printf('day %s', strftime('%j', day)))
+SELECT nth FROM t
+--> [["day 041"]]
