@@ -4,24 +4,24 @@
 //! is per connection, and cannot follow each snapshot's header, so it stays on. Instead the engine collects such strings while
 //! compiling a statement. If there are any, it reads the setting and may refuse the statement.
 
+mod definitions;
+mod imported;
+
 use std::ffi::CString;
 
 use tidemark_protocol::Rules;
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
-use tidemark_protocol::dump::quoted;
 use tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
-use super::errors::error_with_code;
+use self::definitions::{quoted_definitions, strings_of};
+use self::imported::first_not_imported;
+use super::errors::{error_with_code, failure};
 use super::purpose::creates_table_from_select;
 use super::run::Run;
 use super::{RunError, Sql, engine_error};
 use crate::error::EngineError;
 use crate::ffi::{Code, Prepared, take_double_quoted_strings, with_writable_schema};
-
-/// Whether a row of the schema has double-quoted strings, which that function puts into single quotes. A definition that does not
-/// compile is an error, but is passed over with a writable schema.
-const HAS_STRINGS: &str = "sql <> sqlite_rename_quotefix('main', sql)";
 
 /// The setting, as the value of the header's default cache size field. That field is free: clients cannot set it, nodes ignore it,
 /// and `VACUUM` keeps it. Other programs see a harmless cache size.
@@ -31,7 +31,7 @@ pub(crate) enum DoubleQuotes {
     Unset = 0,
     Refused = 2001,
     Allowed = 2002,
-    /// They are refused, except for those that an import has brought in views and triggers. Each has a [`mark`] there.
+    /// They are refused, except for those that an import has brought in views and triggers. Each has a mark there.
     Imported = 2003,
 }
 
@@ -151,27 +151,30 @@ impl Sql {
                 && (facts.schema
                     || self.work != Work::Ordinary
                     || (is_rebuild && is_copy(prepared.sql()))));
+        let connection = &self.connection;
+        let failed = |code| failure(connection, code, None, statement, "look at views");
         let mut words = facts.double_quoted.clone();
         if is_definition && (is_migration || setting == DoubleQuotes::Imported) {
-            words.extend(self.strings_in_definition(prepared.sql()));
+            // A view or trigger that does not compile yet is checked when it is used.
+            let strings = strings_of(connection, prepared.sql()).map_err(failed)?;
+            words.extend(strings.unwrap_or_default());
         }
-        let mut stored = Vec::new();
-        if !setting.allows() && head.verb == Verb::Alter && requotes_schema(prepared.sql()) {
-            stored = self.strings_of(&format!(
-                "SELECT max({HAS_STRINGS}) FROM main.sqlite_schema WHERE type IN ('view', 'trigger') AND instr(sql, '\"')"
-            ));
-            stored.retain(|it| setting == DoubleQuotes::Refused || !self.was_imported(it));
-        }
-        let mut words = words.iter();
-        let is_own = |word: &str| has_word(prepared.sql(), word);
+        // The strings in the database's views and triggers are not the statement's own.
+        let own = || words.iter().find(|it| has_word(prepared.sql(), it));
         let refused = match setting {
-            DoubleQuotes::Refused => words.next(),
-            DoubleQuotes::Unset | DoubleQuotes::Allowed if !is_migration => None,
-            // The strings in the database's views and triggers are not the statement's.
-            DoubleQuotes::Unset | DoubleQuotes::Allowed => words.find(|it| is_own(it)),
-            DoubleQuotes::Imported => words.find(|it| is_own(it) || !self.was_imported(it)),
+            DoubleQuotes::Refused => words.first(),
+            DoubleQuotes::Unset | DoubleQuotes::Allowed => is_migration.then(own).flatten(),
+            DoubleQuotes::Imported if words.is_empty() || own().is_some() => own(),
+            DoubleQuotes::Imported => quoted_definitions(connection)
+                .and_then(|all| first_not_imported(connection, &all, &words))
+                .map_err(failed)?,
         };
-        let Some(word) = refused.or(stored.first()) else {
+        let mut refused = refused.map(|word| (word.clone(), String::new()));
+        let is_alter = head.verb == Verb::Alter;
+        if refused.is_none() && !setting.allows() && is_alter && requotes_schema(prepared.sql()) {
+            refused = self.find_unknown_name(setting).map_err(failed)?;
+        }
+        let Some((word, place)) = refused else {
             return Ok(());
         };
         let remedy = match self.work {
@@ -181,65 +184,32 @@ impl Sql {
         };
         // The message begins like SQLite's own.
         let message = format!(
-            "no such column: \"{word}\" - should this be a string literal in single-quotes? If it is meant as a column, correct the \
+            "no such column: \"{word}\"{place} - should this be a string literal in single-quotes? If it is meant as a column, correct the \
              name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
              {remedy} PRAGMA double_quoted_strings = ON"
         );
         Err(error_with_code(message, Code(Code::ERROR), statement))
     }
 
-    /// Whether an imported view or trigger has this string, and no other may take the word for one. In doubt it is refused.
-    fn was_imported(&self, word: &str) -> bool {
-        let (mark, name) = (mark(word), quoted(word).replace('\'', "''"));
-        let is_only_marked = format!(
-            "SELECT max(instr(sql, '{mark}')) AND NOT max(iif(instr(sql, '{mark}') OR NOT instr(sql, '{name}'), 0, {HAS_STRINGS})) \
-             FROM main.sqlite_schema WHERE type IN ('view', 'trigger')"
-        );
-        let found =
-            (self.connection).with_internal_functions(|| self.internal_integer(&is_only_marked));
-        take_double_quoted_strings();
-        matches!(found, Ok(1))
-    }
-
-    /// Returns the strings of a new view or trigger, which SQLite compiles only when it is used. One that does not compile yet has none.
-    fn strings_in_definition(&self, sql: &str) -> Vec<String> {
-        let sql = sql.replace('\'', "''");
-        self.strings_of(&format!(
-            "SELECT {HAS_STRINGS} FROM (SELECT '{sql}' AS sql)"
-        ))
-    }
-
-    /// Runs a query for [`HAS_STRINGS`], and returns the strings that it has met.
-    fn strings_of(&self, query: &str) -> Vec<String> {
-        take_double_quoted_strings();
-        let found = (self.connection).with_internal_functions(|| self.internal_integer(query));
-        let words = take_double_quoted_strings();
-        if matches!(found, Ok(1)) {
-            words
-        } else {
-            Vec::new()
-        }
-    }
-
-    /// Returns a view or trigger for an export. A name that this database refuses gets backticks, or an import would allow it as a string.
-    pub(crate) fn keeping_names(&self, definition: &str) -> String {
-        let mut kept = definition.to_owned();
-        if definition.contains('"') && self.double_quotes().is_ok_and(|it| !it.allows()) {
-            let mut names = self.strings_in_definition(definition);
-            names.retain(|it| !definition.contains(&mark(it)));
-            for token in Vec::from_iter(tokens(definition)).into_iter().rev() {
-                if let Some(name) = names.iter().find(|it| token.text == quoted(it)) {
-                    kept.replace_range(
-                        token.start..token.end(),
-                        &format!("`{}`", name.replace('`', "``")),
-                    );
-                }
+    /// Returns a refused string of a stored view or trigger, and the words that say where it is.
+    /// SQLite itself refuses to alter a column while one of them does not compile.
+    fn find_unknown_name(&self, setting: DoubleQuotes) -> Result<Option<(String, String)>, Code> {
+        let connection = &self.connection;
+        let all = quoted_definitions(connection)?;
+        for definition in &all {
+            let words = strings_of(connection, &definition.sql)?.unwrap_or_default();
+            let refused = match setting == DoubleQuotes::Imported {
+                true => first_not_imported(connection, &all, &words)?,
+                false => words.first(),
+            };
+            if let Some(word) = refused {
+                return Ok(Some((word.clone(), format!(" in {}", definition.title))));
             }
         }
-        kept
+        Ok(None)
     }
 
-    /// Repeats that check after an `ALTER TABLE` has run, because SQLite parses an added column's expressions only then.
+    /// Repeats the check of a statement after an `ALTER TABLE` has run, because SQLite parses an added column's expressions only then.
     pub(super) fn check_altered_double_quotes(
         &self,
         prepared: &mut Prepared,
@@ -261,58 +231,6 @@ impl Sql {
         prepared.facts_mut().double_quoted = words;
         self.check_double_quotes(prepared, statement, run)
     }
-
-    /// Returns the last rowid of `sqlite_schema`.
-    pub(crate) fn last_object(&self) -> Result<i64, EngineError> {
-        self.internal_integer("SELECT max(rowid) FROM main.sqlite_schema")
-    }
-
-    /// Keeps the views and triggers working that an import has made after `last_object`. SQLite compiles them anew for each statement
-    /// that uses them, and their strings would be refused then.
-    pub(crate) fn admit_imported_strings(&self, last_object: i64) -> Result<(), EngineError> {
-        let next = |after: i64, condition: &str| {
-            self.internal_integer(&format!(
-                "SELECT (SELECT rowid FROM main.sqlite_schema WHERE rowid > {after} AND type IN ('view', 'trigger') \
-                 AND instr(sql, '\"') AND {condition} ORDER BY rowid)"
-            ))
-        };
-        if !self.is_import() || next(last_object, "1")? == 0 || self.double_quotes()?.allows() {
-            return Ok(());
-        }
-        let connection = &self.connection;
-        let failed = |code| engine_error(connection, code, "import a view into");
-        let _account = connection.open_account();
-        let mark_all = || -> Result<i64, EngineError> {
-            let mut last = last_object;
-            loop {
-                take_double_quoted_strings();
-                match connection.with_internal_functions(|| next(last, HAS_STRINGS))? {
-                    0 => return Ok(last),
-                    found => last = found,
-                }
-                let marks =
-                    String::from_iter(take_double_quoted_strings().iter().map(|it| mark(it)));
-                let update = format!(
-                    "UPDATE main.sqlite_schema SET sql = substr(sql, 1, length(type) + 8) || '{marks}' || substr(sql, length(type) + 9) \
-                     WHERE rowid = {last}"
-                );
-                connection
-                    .run_internal(&to_c_string(&update))
-                    .map_err(failed)?;
-            }
-        };
-        match with_writable_schema(connection, mark_all).map_err(failed)?? == last_object {
-            true => Ok(()),
-            false => self.store_double_quotes(DoubleQuotes::Imported),
-        }
-    }
-}
-
-/// Returns the comment that stands for an imported string, before the name of its view or trigger. SQLite stores no comment in that
-/// place, so an export does not carry the mark to another database.
-fn mark(word: &str) -> String {
-    let digits = String::from_iter(word.bytes().map(|it| format!("{it:02x}")));
-    format!("/* string {digits} */ ")
 }
 
 /// Whether an `ALTER TABLE` renames or drops a column. SQLite first puts each unknown name of a view or trigger into single quotes.

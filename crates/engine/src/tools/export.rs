@@ -62,7 +62,8 @@ fn dump(
     sql.begin_read().map_err(ReadError::from)?;
     let mut schema = SchemaReader::default();
     read(sql, &SchemaReader::statements(), control, &mut schema).map_err(&failed)?;
-    schema.edit_definitions(|it| sql.keeping_names(it));
+    let edited = schema.edit_definitions(|it| sql.keeping_names(it, options.tables.is_empty()));
+    edited.map_err(&failed)?;
     let mut literal = RealParser::new(sql)?;
     let plan = schema.finish(options, sql.connection().old_groups())?;
     let mut dump = Dump::new(plan, output, |text: &str| literal.read(text));

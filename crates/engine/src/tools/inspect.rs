@@ -9,6 +9,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::node::Integrity;
 use tidemark_protocol::{LocalId, PAGE_SIZE, PageNo, Position, StateChecksum};
@@ -136,7 +137,7 @@ fn inspect_files(
     let mut header = [0; 20];
     let has_header = main.read_exact_at(&mut header, 0).is_ok();
     if !has_header || header != genesis::PAGE[..20] {
-        let (found, expected) = (hex(&header), hex(&genesis::PAGE[..20]));
+        let [found, expected] = [&header[..], &genesis::PAGE[..20]].map(|it| HEXLOWER.encode(it));
         report
             .findings
             .push(Finding::damage(&main_path, 0, found, expected));
@@ -303,8 +304,4 @@ fn read_if_there(path: &DiskPath) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     Ok(Some(bytes))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,6 +1,7 @@
 //! Double-quoted strings. With a misspelt column, `DELETE … WHERE "deletedAt" IS NOT NULL` deletes every row.
 
 use tidemark_engine::{ExecuteError, ReadError, page_hash};
+use tidemark_protocol::dump::DumpOptions;
 use tidemark_protocol::{PAGE_SIZE, PageNo, Right, Rights, Rules};
 
 use crate::scripts::{import, try_import};
@@ -17,6 +18,18 @@ const TABLE: &str = r#"PRAGMA double_quoted_strings = ON; CREATE TABLE p(id, del
 
 fn strings(rows: &Rows) -> &[String] {
     &rows.statements.last().unwrap().double_quoted_strings
+}
+
+fn export(node: &Node, tables: &[&str]) -> String {
+    let (send, pieces) = std::sync::mpsc::channel();
+    let output = Box::new(move |piece| send.send(piece).is_ok());
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    let options = DumpOptions {
+        tables: tables.iter().map(|&it| it.to_owned()).collect(),
+        ..DumpOptions::default()
+    };
+    node.database.export(&options, deadline, output).unwrap();
+    String::from_utf8(pieces.try_iter().flatten().collect()).unwrap()
 }
 
 #[track_caller]
@@ -168,24 +181,45 @@ fn a_name_that_has_lost_its_column_never_becomes_a_string() {
          CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END; DROP TABLE p; CREATE TABLE p(id)"
     ));
     for sql in ["ALTER TABLE q RENAME COLUMN a TO c", "ALTER TABLE q DROP b"] {
-        assert!(node.refused(sql).starts_with(REFUSAL), "{sql}");
+        let refused = node.refused(sql);
+        let start = format!("{REFUSAL} in trigger purge");
+        assert!(refused.starts_with(&start), "{sql}: {refused}");
     }
-    let (send, pieces) = std::sync::mpsc::channel();
-    let output = Box::new(move |piece| send.send(piece).is_ok());
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    let options = tidemark_protocol::dump::DumpOptions::default();
-    node.database.export(&options, deadline, output).unwrap();
     let mut copy = Node::new();
-    import(
-        &mut copy,
-        &String::from_utf8(pieces.try_iter().flatten().collect()).unwrap(),
-    );
+    import(&mut copy, &export(&node, &[]));
     assert!(
         copy.refused("INSERT INTO q VALUES (1, 2)")
             .contains("no such column")
     );
 
     node.commit("ALTER TABLE p ADD deletedAt; ALTER TABLE q RENAME COLUMN a TO c; INSERT INTO q VALUES (1, 2)");
+}
+
+/// The target has the table that the export lacks, but without the column.
+#[test]
+fn a_name_of_a_table_that_is_not_exported_never_becomes_a_string() {
+    for (last, tables) in [("; DROP TABLE p", &[][..]), ("", &["q"][..])] {
+        let (mut node, mut target) = (Node::new(), Node::new());
+        node.commit(&format!(
+            "CREATE TABLE p(id, deletedAt); CREATE TABLE q(a);
+             CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END{last}"
+        ));
+        target.commit("CREATE TABLE p(id); INSERT INTO p VALUES (1)");
+        import(&mut target, &export(&node, tables));
+        let refused = target.refused("INSERT INTO q VALUES (1)");
+        assert!(refused.contains("no such column: deletedAt"), "{refused}");
+    }
+}
+
+#[test]
+fn a_migration_checks_a_view_however_its_statement_is_spaced() {
+    let mut node = Node::new();
+    node.commit(TABLE);
+    let migration = |query: &str| format!("PRAGMA check_double_quotes; create\nview v AS {query}");
+    let error = try_import(&mut node, &migration(QUERY)).unwrap_err();
+    assert!(error.to_string().contains(REFUSAL), "{error}");
+    import(&mut node, &migration(r#"SELECT "id" FROM p"#));
+    assert_eq!(node.read("SELECT * FROM v").1.integer(), 1);
 }
 
 #[test]

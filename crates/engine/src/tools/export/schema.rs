@@ -76,14 +76,18 @@ pub(super) enum Storage {
 
 impl SchemaReader {
     /// Replaces the text of each view and trigger.
-    pub(super) fn edit_definitions(&mut self, edit: impl Fn(&str) -> String) {
+    pub(super) fn edit_definitions<E>(
+        &mut self,
+        edit: impl Fn(&str) -> Result<String, E>,
+    ) -> Result<(), E> {
         for row in &mut self.rows[0] {
             if let [Value::Text(kind), .., Value::Text(sql)] = &mut row[..]
                 && ["view", "trigger"].contains(&kind.as_str())
             {
-                *sql = edit(sql);
+                *sql = edit(sql)?;
             }
         }
+        Ok(())
     }
 
     pub(super) fn statements() -> [Statement; 6] {
