@@ -27,7 +27,7 @@ pub(super) use self::definition::expressions;
 use self::definition::{Affinity, Definition};
 use super::errors::{error_with_code, failure};
 use super::{RunError, Sql};
-use crate::ffi::{Code, Connection, Prepared, Step};
+use crate::ffi::{Code, Connection, OpenedTable, Prepared, Step};
 
 const SAVEPOINT: &str = "SAVEPOINT tidemark_alter";
 const UNDO: &str = "ROLLBACK TO tidemark_alter";
@@ -327,7 +327,7 @@ impl Table<'_> {
         Ok(!self.pragma("table_info", name)?.is_empty())
     }
 
-    /// Returns each column that an FTS5 table may have as external content, with that table's name. A view may show any column.
+    /// Returns each column that an FTS5 table may have as external content, with that table's name. A view that reads this table may show any column.
     fn searched_columns(self, definition: &Definition) -> Result<Vec<(usize, String)>, RunError> {
         let schema = self.qualified("sqlite_schema");
         let tables =
@@ -343,7 +343,8 @@ impl Table<'_> {
             let is_view = !self
                 .rows(&view, &[Value::Text(content.clone())])?
                 .is_empty();
-            if is_view || content.eq_ignore_ascii_case(self.name) {
+            if (is_view && self.may_be_read_by(&content)) || content.eq_ignore_ascii_case(self.name)
+            {
                 let columns = self.pragma("table_info", &index)?;
                 let is_indexed = |name: &str| {
                     columns
@@ -356,6 +357,17 @@ impl Table<'_> {
             }
         }
         Ok(searched)
+    }
+
+    /// Whether a view may read this table. It may if it does not compile, or reads a virtual table.
+    fn may_be_read_by(self, view: &str) -> bool {
+        let query = CString::new(format!("SELECT * FROM {}", self.qualified(view))).ok();
+        let prepared = query.and_then(|it| self.connection.prepare_internal(&it).ok());
+        let may_be_this = |it: &OpenedTable| {
+            it.name.eq_ignore_ascii_case(self.name)
+                || (it.has(OpenedTable::VIRTUAL) && !it.has(OpenedTable::MODULE))
+        };
+        prepared.is_none_or(|it| it.opened_tables().iter().any(may_be_this))
     }
 
     /// Hashes a column's values under the table's current definition. `affinity` is the new affinity, if it differs.

@@ -84,6 +84,9 @@ fn values_that_a_search_index_has_do_not_change() {
         node.refused(&format!("{ALTER} INTEGER"))
             .contains("search index f")
     );
+    node.commit("CREATE TABLE other(a TEXT); INSERT INTO other VALUES ('007')");
+    node.commit("ALTER TABLE other ALTER COLUMN a TO a INTEGER");
+    assert_eq!(node.read("SELECT a FROM other").1.integer(), 7);
 }
 
 #[test]
