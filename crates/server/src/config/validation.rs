@@ -370,15 +370,9 @@ pub fn is_base_url(url: &str) -> bool {
         return false;
     };
     let authority = authority.strip_suffix('/').unwrap_or(authority);
-    let (host, port) = match authority.rsplit_once(':') {
-        // The colon may belong to an IPv6 address in brackets.
-        Some((host, port)) if !port.ends_with(']') => (host, port),
-        _ => (authority, "80"),
-    };
-    let host_fits = |byte: u8| {
-        byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b'[' | b']' | b':')
-    };
-    !host.is_empty()
-        && host.bytes().all(host_fits)
-        && port.parse::<u16>().is_ok_and(|port| port > 0)
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-_[]:".contains(&byte);
+    // The parser would also take a login, a path, blanks and an empty port.
+    authority.bytes().all(fits)
+        && !authority.ends_with(':')
+        && reqwest::Url::parse(url).is_ok_and(|it| it.port() != Some(0))
 }
