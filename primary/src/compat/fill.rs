@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tidemark_catalogue::Catalogue;
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::contract::LONG_WORK_MAX;
@@ -133,25 +132,9 @@ impl Fill<'_> {
         let catalogue = leader.catalogue.require()?;
         let content = leader.history.build(&catalogue, database, position).await;
         let content = content.map_err(FillError::NoOrigin)?;
-        self.mark_members_capable(&catalogue)?;
         drop(catalogue);
         let deadline = commit_deadline(Deadline::after(LONG_WORK_MAX), content.hashes().len());
         handle.fill(content.into(), leader.term, deadline).await?;
-        Ok(())
-    }
-
-    /// Marks the members that joined before the branch was created as supporting transactions of any size. They proved that by
-    /// confirming its origin, and may now be down and unable to report it.
-    fn mark_members_capable(&self, catalogue: &Catalogue) -> Result<(), Failure> {
-        let entry = catalogue.get(self.branch);
-        let entry = entry.ok_or_else(|| Failure::no_database(self.branch.uuid_if_first()))?;
-        let consensus = &self.leader.consensus;
-        for member in consensus.members().members {
-            let known = catalogue.member(member.node);
-            if let Some(known) = known.filter(|known| known.joined_at < entry.created_at) {
-                consensus.note_supports_interleaving(known.incarnation);
-            }
-        }
         Ok(())
     }
 }

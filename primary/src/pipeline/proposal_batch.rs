@@ -137,10 +137,6 @@ impl ProposalBatch {
 /// Explains a refusal to the client.
 fn refused(why: &Refusal) -> &'static str {
     match why {
-        Refusal::Member => {
-            "a node of the cell does not say that it can take a transaction of this size: is it down, or of an \
-             earlier version?"
-        }
         Refusal::Busy { .. } => "other writes fill the memory that the log has for them: try again",
         Refusal::NotLeader { .. } | Refusal::Lease | Refusal::Stopped => {
             "it was not taken into the log"

@@ -1,8 +1,7 @@
 //! Proposes a very large command in chunks, with other entries between them, so that it does not block other writes.
 //!
-//! 1. The leader checks that all members support interleaved chunks. Older releases cannot read them.
-//! 2. At most [`IN_FLIGHT_MAX`] chunks are in flight. If one is refused, the leader resends from that chunk on.
-//! 3. The last chunk, which makes the command take effect, is proposed only when all others are committed. So after any earlier
+//! 1. At most [`IN_FLIGHT_MAX`] chunks are in flight. If one is refused, the leader resends from that chunk on.
+//! 2. The last chunk, which makes the command take effect, is proposed only when all others are committed. So after any earlier
 //!    failure, the command has certainly not been applied.
 //!
 //! Only one command is interleaved at a time. Later proposals may commit before it, so wait for its outcome before building on it.
@@ -10,16 +9,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tidemark_protocol::{Incarnation, NodeId, Term};
+use tidemark_protocol::Term;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::outcome::{Promise, Proposed, Refusal};
 use super::{OVERHEAD_BYTES, share};
 use crate::entry::Proposal;
-use crate::entry::chunk::{COMMAND_BYTES_MAX, Chunk};
-use crate::entry::command::KIND_INTERLEAVED;
-use crate::{Command, Consensus, TransportError};
+use crate::entry::chunk::Chunk;
+use crate::{Command, Consensus};
 
 /// Chunks in flight at a time.
 const IN_FLIGHT_MAX: usize = 4;
@@ -32,15 +30,7 @@ impl Consensus {
         bytes > self.inner.interleave_from
     }
 
-    /// Records that a member supports interleaved chunks, so the leader need not query it, even while it is down.
-    pub fn note_supports_interleaving(&self, member: Incarnation) {
-        self.inner
-            .supported_kinds
-            .lock()
-            .insert((member, KIND_INTERLEAVED));
-    }
-
-    /// Proposes a command in interleaved chunks, if all members can read them. `done` is called once.
+    /// Proposes a command in interleaved chunks. `done` is called once.
     pub(crate) fn interleave(
         &self,
         term: Term,
@@ -54,35 +44,12 @@ impl Consensus {
         let promise = Promise::new(done, share);
         let consensus = self.clone();
         let interleaving = async move {
-            match consensus.check_members_support_interleaving().await {
-                Ok(()) => promise.resolve(consensus.propose_interleaved(term, command).await),
-                Err(unknown) if command.body().len() <= COMMAND_BYTES_MAX => {
-                    tracing::info!(%unknown, "a large command holds up others: not every member can take it otherwise");
-                    // A command above the whole limit is admitted only while nothing is reserved, not even for itself.
-                    consensus.propose_contiguous(term, command, promise.into_callback());
-                }
-                Err(unknown) => {
-                    tracing::warn!(%unknown, "a command is too large for a member, as far as is known");
-                    promise.resolve(Proposed::Refused(Refusal::Member));
-                }
-            }
+            promise.resolve(consensus.propose_interleaved(term, command).await);
         };
         let stopping = self.inner.stopping.clone();
         // When consensus stops, the task is dropped and its promise reports an unknown outcome.
         let interleaving = async move { stopping.run_until_cancelled(interleaving).await };
         drop(self.inner.runtime.spawn(interleaving));
-    }
-
-    /// Fails unless all members support interleaved chunks. Queries those whose support is not cached.
-    async fn check_members_support_interleaving(&self) -> Result<(), TransportError> {
-        let inner = &*self.inner;
-        let membership = inner.metrics().membership_config;
-        for (id, member) in membership.nodes() {
-            inner
-                .supports_kind(NodeId(*id), member, KIND_INTERLEAVED)
-                .await?;
-        }
-        Ok(())
     }
 
     async fn propose_interleaved(&self, term: Term, command: Command) -> Proposed {

@@ -38,9 +38,6 @@ pub enum Refusal {
         /// Proposals in flight.
         count: u64,
     },
-    /// Some member is not known to support a command of this size.
-    #[error("a member of the cell does not say that it can read a command of this size")]
-    Member,
     /// Consensus has stopped on this node.
     #[error("consensus has stopped")]
     Stopped,
@@ -60,11 +57,6 @@ impl<F: FnOnce(Proposed)> Promise<F> {
 
     pub(crate) fn resolve(mut self, outcome: Proposed) {
         self.settle(outcome);
-    }
-
-    /// Releases the reservation, and returns the callback uncalled.
-    pub(crate) fn into_callback(mut self) -> F {
-        self.open.take().expect("settling consumes a promise").0
     }
 
     fn settle(&mut self, outcome: Proposed) {

@@ -272,7 +272,7 @@ async fn a_large_command_lets_others_go_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_above_the_limit_in_flight_commits_while_a_voter_cannot_be_asked() {
+async fn a_command_above_the_limit_in_flight_commits_while_a_voter_is_cut_off() {
     let root = TempDir::new().unwrap();
     let change = |config| ConsensusConfig {
         interleave_from: 100_000,
@@ -285,7 +285,6 @@ async fn a_command_above_the_limit_in_flight_commits_while_a_voter_cannot_be_ask
     let (network, recorders) = cell_with(3, root.path(), change).await;
     let (node, leader, term) = network.leader().await;
     network.cut_off(*recorders.keys().find(|it| **it != node).unwrap());
-    leader.inner.supported_kinds.lock().clear();
     let large = Command::Transaction(transaction(1, 200));
     let outcome = propose(&leader, term, large).await;
     assert!(matches!(outcome, Proposed::Committed { .. }), "{outcome:?}");

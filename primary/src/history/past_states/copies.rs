@@ -150,13 +150,13 @@ impl PastStates {
         Ok(())
     }
 
-    /// Requests [`PastStates::make_copy`] on another member. Returns false if its release does not support that.
+    /// Requests [`PastStates::make_copy`] on another member.
     pub(crate) async fn ask_to_copy(
         &self,
         member: &MemberStatus,
         link: Link,
         clock_ms: u64,
-    ) -> Result<bool, String> {
+    ) -> Result<(), String> {
         let body = [&link.encode()[..], &clock_ms.to_le_bytes()].concat();
         let silent = |_| format!("it was silent for {MEMBER_TIMEOUT:?}");
         let answer = timeout(
@@ -178,8 +178,7 @@ impl PastStates {
             text += String::from_utf8_lossy(&data).trim_start_matches('.');
         }
         match answer.status() {
-            StatusCode::OK if text == DONE => Ok(true),
-            StatusCode::NOT_FOUND => Ok(false),
+            StatusCode::OK if text == DONE => Ok(()),
             StatusCode::OK => Err(text),
             status => Err(format!("{status}: {text}")),
         }

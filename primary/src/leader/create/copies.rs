@@ -7,7 +7,6 @@
 //!
 //! The database stays hidden meanwhile. After a crash, a full disk or a leader change, it is deleted like any unfinished database.
 
-use std::future::ready;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -28,7 +27,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 
 impl Leader<'_> {
-    /// Has all members copy the branch, and commits it. Returns false if too few voters could, or a member was downgraded.
+    /// Has all members copy the branch, and commits it. Returns false if too few voters could.
     pub(super) async fn copy_everywhere(&self, link: Link) -> Result<bool, Failure> {
         let copies = &self.context.environment.budget.branch_copies;
         let _permit = copies.reserve(1).await;
@@ -51,20 +50,19 @@ impl Leader<'_> {
                     let (node, database) = (member.node, link.database);
                     tracing::warn!(%node, %database, reason, "a member has not made its copy of a new database");
                 }
-                (member.voter, copied.ok())
+                member.voter && copied.is_ok()
             });
         }
         let majority = async {
             while needed > 0 {
                 match others.next().await {
-                    Some((true, Some(true))) => needed -= 1,
-                    Some((_, Some(false))) | None => return Ok(false),
-                    Some(_) => {}
+                    Some(counts) => needed -= usize::from(counts),
+                    None => return Ok(false),
                 }
             }
-            let rest = others.all(|(_, copied)| ready(copied != Some(false)));
-            let rest = timeout(begun.elapsed().max(MINORITY_WAIT_MIN), rest).await;
-            Ok(rest.unwrap_or(true))
+            // A member that is late fetches the copy instead.
+            let _ = timeout(begun.elapsed().max(MINORITY_WAIT_MIN), others.count()).await;
+            Ok(true)
         };
         let ((), has_majority) =
             tokio::try_join!(self.history.make_copy(link, clock_ms), majority)?;
