@@ -3,7 +3,7 @@
 //! Triggers fill it in the transaction that makes the change, with at most one row for each database. The leader sends the rows to
 //! the home, and then deletes them. After a crash in between, the next leader sends them again.
 
-use tidemark_protocol::{Failure, LocalId, RequestId, Statement};
+use tidemark_protocol::{Failure, LocalId, Statement};
 
 use crate::registry::Notice;
 use crate::settings::{ATTRIBUTES, SIZE_LIMIT, set_value};
@@ -71,13 +71,6 @@ pub async fn resend_settings(tables: &dyn Tables) -> Result<Option<Vec<Statement
     let touch = format!("UPDATE databases SET replicated = replicated WHERE uuid IN ({ids})");
     let statements = || vec![statement(&touch, []), set_value(SETTINGS_SENT, integer(1))];
     Ok((!is_due.is_empty()).then(statements))
-}
-
-/// Returns the statement that adds the request id to a deletion's outbox row. Run it after the deletion. Cells that run 0.2.0 have no
-/// table `answers`, and recognize a retry by this id.
-pub fn note_deleted_by(database: LocalId, request: RequestId) -> Statement {
-    let sql = "UPDATE untold SET deleted_by = ? WHERE id = ?";
-    statement(sql, [text(request), text(database)])
 }
 
 /// Returns the statement that deletes the rows up to the number `last`.

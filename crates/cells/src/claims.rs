@@ -15,7 +15,6 @@ use fail::fail_point;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tidemark_catalogue::answers::{self, AnswerRow};
-use tidemark_catalogue::databases;
 use tidemark_catalogue::registry::{Claim, GenerationRange, NameState, Row};
 use tidemark_host::{Backoff, Deadline};
 use tidemark_protocol::node::{DatabaseInfo, Outcome};
@@ -46,7 +45,7 @@ pub(crate) struct Verdict {
     /// The registry row that holds the name. If the claim is granted, this is the claim's own row.
     holder: Option<Row>,
     generations: Option<GenerationRange>,
-    /// The request that deleted the last database of this name. Needed if its cell or the home cell runs 0.2.0.
+    /// The request that deleted the last database of this name. Only cells up to 0.5.0 note and use it.
     deleted_by: Option<RequestId>,
     /// The stored answers for earlier databases of this name, if the claim is granted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -115,7 +114,7 @@ impl Cluster {
                         if let Some(created) = earlier.and_then(|row| created_database(row, name)) {
                             return Ok(Claimed::Before(Box::new(created)));
                         }
-                        let inherited = self.inherit(term, &claim.entry, &verdict).await;
+                        let inherited = self.inherit(&claim.entry, &verdict);
                         return inherited.map(Claimed::Granted).map_err(failed);
                     }
                     // The name's holder is in this cell, so the home cell may be out of date. Wait for the outbox, and retry.
@@ -159,19 +158,11 @@ impl Cluster {
     }
 
     /// Takes over the stored answers and generations of the previous database of this name, perhaps from another cell.
-    async fn inherit(
+    fn inherit(
         &self,
-        term: Term,
         entry: &CatalogueEntry,
         verdict: &Verdict,
     ) -> Result<Vec<Statement>, Failure> {
-        if verdict.deleted_by.is_some() {
-            // A retried deletion must not delete the new database. A no-op write under its request id marks it as done.
-            let touch = vec![databases::touch(entry.id)];
-            self.voter
-                .write(term, LocalId::CATALOGUE, touch, verdict.deleted_by)
-                .await?;
-        }
         let own = self.catalogue()?.generations(&entry.name);
         let is_newer = |range: &GenerationRange| own.is_none_or(|own| own.newest < range.newest);
         let mut statements = answers::adopt(&verdict.answers, self.clock.expiry_ms());

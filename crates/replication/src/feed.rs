@@ -227,9 +227,8 @@ impl Feed {
         node: NodeId,
         region: Region,
         url: Option<String>,
-        supports_cells: bool,
     ) -> Arc<Subscriber> {
-        let subscriber = Arc::new(Subscriber::new(node, region, url, supports_cells));
+        let subscriber = Arc::new(Subscriber::new(node, region, url));
         let mut subscribers = self.subscribers.lock();
         subscribers.retain(|known| known.strong_count() > 0);
         subscribers.push(Arc::downgrade(&subscriber));
@@ -254,14 +253,6 @@ impl Feed {
         for subscriber in self.subscribers() {
             subscriber.withhold(database, why);
         }
-    }
-
-    /// Returns the connected replicas whose version supports only one cell.
-    pub fn replicas_without_cells(&self) -> Vec<ReplicaStatus> {
-        let now = Instant::now();
-        let all = self.subscribers();
-        let old = all.iter().filter(|one| !one.supports_cells);
-        old.map(|one| one.status(now)).collect()
     }
 
     /// Returns the children that the connected replicas last reported, each with its parent.

@@ -2,7 +2,6 @@
 
 use tidemark_catalogue::answers::{self, AnswerRow};
 use tidemark_catalogue::databases::{self, require_owned};
-use tidemark_catalogue::outbox::note_deleted_by;
 use tidemark_catalogue::settings::{self, ORIGIN, is_unmet, remove_setting, set_size_limit};
 use tidemark_protocol::attributes::{FOREIGN_KEYS_OFF_MS, Oversize};
 use tidemark_protocol::connection_state::TokenTag;
@@ -64,8 +63,6 @@ impl Leader<'_> {
         let mut statements = recorded.unwrap_or_else(forget_limit);
         statements.push(delete);
         statements.extend(listed.then(|| remove_setting(ORIGIN, database)));
-        let noted = request.filter(|_| self.cluster.uses_registry());
-        statements.extend(noted.map(|request| note_deleted_by(database, request)));
         if let Some(entry) = entry {
             let random = &*self.context.environment.random;
             let key = request.unwrap_or_else(|| RequestId::from_bytes(random.bytes16()));

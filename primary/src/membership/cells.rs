@@ -20,7 +20,8 @@ impl Membership {
         cluster: &Cluster,
     ) -> Result<(BookmarkKey, Vec<Statement>), PrimaryError> {
         let joined = async {
-            self.check_versions().await?;
+            // The home cell needs the region of each voter, which a probe reports.
+            self.probe_members().await;
             // The first member is a stable choice of founder, because the membership cannot change before the cell serves.
             let founder = self.cell_members().first().map(|first| first.incarnation);
             cluster.join(founder.ok_or_else(not_leading)?).await
@@ -68,39 +69,6 @@ impl Membership {
         let text = format!("id {node} is taken in cell {cell}: take a new id");
         Err(CellRefusal::new(CellRefusalCode::IdUsed, text))
     }
-
-    /// Fails unless all members, which are probed now, and all connected replicas report that they support several cells.
-    async fn check_versions(&self) -> Result<(), Failure> {
-        let answers = self.probe_members().await;
-        let (mut older, mut silent) = (Vec::new(), Vec::new());
-        for CellMember { node, url, .. } in self.cell_members() {
-            let voter = format!("voter {node} ({url})");
-            match answers.iter().find(|answer| answer.node == node) {
-                Some(answer) if !answer.supports(Feature::Cells) => older.push(voter),
-                None if node != self.config.node => silent.push(voter),
-                Some(_) | None => {}
-            }
-        }
-        for replica in self.databases.context.feed.replicas_without_cells() {
-            let place = replica.url.unwrap_or_else(|| replica.region.to_string());
-            older.push(format!("replica {} ({place})", replica.node));
-        }
-        if !older.is_empty() {
-            let text = format!(
-                "upgrade these nodes first, which do not know cells: {}",
-                older.join(", ")
-            );
-            return Err(Failure::unavailable(text));
-        }
-        if !silent.is_empty() {
-            let text = format!(
-                "start or remove these nodes, whose version is not known: {}",
-                silent.join(", ")
-            );
-            return Err(Failure::unavailable(text));
-        }
-        Ok(())
-    }
 }
 
 #[async_trait]
@@ -129,9 +97,6 @@ impl OwnCell for Membership {
     }
 
     async fn begin_cells(&self, term: Term, statements: Vec<Statement>) -> Result<(), Failure> {
-        // This lock keeps voters from joining between the version check and the commit.
-        let _placement = self.placement.read().await;
-        self.check_versions().await?;
         self.catalogue.write(statements, None, term).await?;
         self.catalogue.refresh_after_write().await
     }

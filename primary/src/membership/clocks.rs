@@ -116,7 +116,7 @@ impl Membership {
             return;
         };
         // Read the clock's status before its steps. If the time has just been confirmed, the steps then include its correction.
-        let awaits_confirmation = !self.clock.is_confirmed() && !self.has_older_voter();
+        let awaits_confirmation = !self.clock.is_confirmed();
         let (is_in_doubt, now_ms) = (self.clock.is_in_doubt(), self.clock.unix_ms());
         let mut steps = self.clock.unrecorded_steps(&recorded);
         let mut statements = Vec::new();

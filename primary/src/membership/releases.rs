@@ -63,13 +63,4 @@ impl Membership {
             }
         }
     }
-
-    /// Whether a voter last answered as a release before 0.4.0. It reports no clock, so this voter's time may never be confirmed.
-    pub(super) fn has_older_voter(&self) -> bool {
-        let members = self.consensus.members().members;
-        let probed = self.probed.lock();
-        members
-            .iter()
-            .any(|it| it.voter && probed.get(&it.node).is_some_and(|report| report.is_older))
-    }
 }

@@ -21,7 +21,6 @@ pub(crate) struct Subscriber {
     pub(crate) node: NodeId,
     pub(crate) region: Region,
     url: Option<String>,
-    pub(crate) supports_cells: bool,
     wake: Notify,
     state: Mutex<State>,
 }
@@ -43,17 +42,11 @@ struct State {
 }
 
 impl Subscriber {
-    pub(super) fn new(
-        node: NodeId,
-        region: Region,
-        url: Option<String>,
-        supports_cells: bool,
-    ) -> Self {
+    pub(super) fn new(node: NodeId, region: Region, url: Option<String>) -> Self {
         Self {
             node,
             region,
             url,
-            supports_cells,
             wake: Notify::new(),
             state: Mutex::default(),
         }

@@ -168,8 +168,7 @@ impl Shipper {
             );
             return (StatusCode::CONFLICT, text).into_response();
         }
-        let supports_cells = Feature::Cells.is_in(features);
-        if !supports_cells && self.jurisdictions.cell().is_some() {
+        if !Feature::Cells.is_in(features) && self.jurisdictions.cell().is_some() {
             return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
         }
         let orphan = Feature::Parents
@@ -189,7 +188,6 @@ impl Shipper {
             packed: Feature::Compression.is_in(features),
             resumes: Feature::ResumableImages.is_in(features),
             wants_restrictions: Feature::Restrictions.is_in(features),
-            supports_cells,
             _orphan: orphan,
         };
         let mut offered = vec![Feature::Probes, Feature::ResumableImages, Feature::Children];

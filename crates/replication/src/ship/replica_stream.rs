@@ -69,7 +69,6 @@ pub(crate) struct Request {
     pub(crate) packed: bool,
     /// Whether the replica accepts an image's pages before `ImageBegin`.
     pub(crate) resumes: bool,
-    pub(crate) supports_cells: bool,
     /// The permit that a child replica holds while connected. It limits the children that fall back to the leader.
     pub(crate) _orphan: Option<Reservation>,
 }
@@ -198,7 +197,7 @@ impl<'a> ReplicaStream<'a> {
         };
         let packer = request.packed.then(packer).transpose();
         let packer = packer.map_err(ShipError::Pack)?;
-        let (url, supports_cells) = (request.url.clone(), request.supports_cells);
+        let url = request.url.clone();
         let replica = KnownReplica {
             node,
             region: region.clone(),
@@ -209,7 +208,7 @@ impl<'a> ReplicaStream<'a> {
             shipper,
             sender: Sender::new(Box::pin(sink), packer, heartbeats, threads, metrics),
             inbox,
-            subscriber: shipper.feed.subscribe(node, region, url, supports_cells),
+            subscriber: shipper.feed.subscribe(node, region, url),
             term,
             sent: HashMap::new(),
             images: Images::new(Arc::clone(shipper), term, request.resumes),
@@ -299,9 +298,6 @@ impl<'a> ReplicaStream<'a> {
                         return Err(ShipError::Silent { what: "say anything", limit });
                     }
                 }
-            }
-            if !subscriber.supports_cells && self.shipper.jurisdictions.cell().is_some() {
-                return Err(ShipError::OneCell);
             }
             self.send_changes().await?;
             self.answer_probe().await?;
