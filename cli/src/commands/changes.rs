@@ -327,7 +327,7 @@ impl Consumer {
         ensure!(
             bytes <= part_bytes,
             "the webhook answered 413 to a post of {bytes} bytes, and the node does not send smaller parts: \
-             upgrade the nodes to 0.3.0, or raise the receiver's limit"
+             raise the receiver's limit"
         );
         let half = bytes / 2;
         note!(

@@ -110,12 +110,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let map = cells::map(&nodes, &access).await;
     let mut left_out = Vec::new();
     match &map {
-        Ok(Some(map)) if !map.cells.is_empty() => {
+        Ok(map) if !map.cells.is_empty() => {
             left_out = cells::assign(&mut nodes, map, &access).await?;
         }
         Ok(map) => {
-            let known = map.as_ref().map_or(&[][..], |map| &map.nodes[..]);
-            if let Err(error) = add_leader(&mut nodes, known, &access).await {
+            if let Err(error) = add_leader(&mut nodes, &map.nodes, &access).await {
                 left_out.push(format!(
                     "the leader: {error:#}. Name it with --url, or try again when there is one"
                 ));
@@ -162,8 +161,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             }
         }
     }
-    let known = map.ok().flatten().map(|map| map.nodes);
-    let mut others = known.unwrap_or_default();
+    let mut others = map.map(|map| map.nodes).unwrap_or_default();
     others.retain(|other| nodes.iter().all(|node| node.id() != other.node));
     print_copies(&nodes, &databases, &left_out, &others)?;
     let mut checked = IntegrityReport::default();

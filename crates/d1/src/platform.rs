@@ -271,7 +271,7 @@ impl Call<'_> {
             .oneshot(request.map_err(|error| malformed(&error))?)
             .await;
         if !response.status().is_success() {
-            return Err(refusal(response, "this part of Turso's Platform API").await);
+            return Err(refusal(response).await);
         }
         let lost = |error: &dyn std::fmt::Display| {
             Failure::new(

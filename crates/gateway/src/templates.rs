@@ -205,7 +205,7 @@ async fn create_missing(
     loop {
         let failure = match ensure_at_leader(gateway, caller, &put, name, options).await {
             Ok(response) if response.status().is_success() => return Ok(()),
-            Ok(response) => refusal(response, "templates").await,
+            Ok(response) => refusal(response).await,
             Err(failure) => failure,
         };
         let is_transient = matches!(

@@ -55,7 +55,7 @@ pub(super) fn warn(
         }
         if new.is_read() && !old.is_read() {
             note!(
-                "warning: {name} becomes a read, so a replica may check its `require` in a state that is a moment old. Nodes before 0.4.0 refuse a read with a `require`"
+                "warning: {name} becomes a read, so a replica may check its `require` in a state that is a moment old"
             );
         }
         let Some((_, returned)) = compiled.iter().find(|it| it.0.name == *name) else {

@@ -1,19 +1,18 @@
 //! Finds the cell of each node, and the leaders of all cells.
 
 use anyhow::{Context as _, anyhow};
-use tidemark_client::{CellId, NodeError, Role};
+use tidemark_client::{CellId, Role};
 use tidemark_protocol::cluster::ClusterMap;
 
 use super::Node;
 use crate::access::Access;
 
-/// Returns the map of the cluster, or `None` if the nodes are too old to have one.
-pub(super) async fn map(nodes: &[Node], access: &Access) -> anyhow::Result<Option<ClusterMap>> {
-    let mut outcome = Ok(None);
+/// Returns the map of the cluster, from the first node that answers.
+pub(super) async fn map(nodes: &[Node], access: &Access) -> anyhow::Result<ClusterMap> {
+    let mut outcome = Err(anyhow!("no node was named"));
     for node in nodes {
         match access.node(&node.url)?.cluster_map().await {
-            Ok(map) => return Ok(Some(map)),
-            Err(NodeError::Rejected(answer)) if answer.status() == 404 => {}
+            Ok(map) => return Ok(map),
             Err(error) => outcome = Err(error).context(format!("ask '{}' for them", node.url)),
         }
     }

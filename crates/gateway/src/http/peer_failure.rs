@@ -8,15 +8,15 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use serde::de::IgnoredAny;
 use tidemark_protocol::changes::StreamError;
-use tidemark_protocol::d1::{Envelope, NO_ROUTE};
+use tidemark_protocol::d1::Envelope;
 use tidemark_protocol::{Failure, headers};
 
 use crate::http::header;
 
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
-/// Reads another node's refusal. `what` names the feature, in case that node does not have the route.
-pub fn refusal(response: Response, what: &str) -> BoxFuture<'_, Failure> {
+/// Reads another node's refusal.
+pub fn refusal(response: Response) -> BoxFuture<'static, Failure> {
     Box::pin(async move {
         let (head, body) = response.into_parts();
         let body = to_bytes(body, REFUSAL_BYTES_MAX).await.unwrap_or_default();
@@ -24,11 +24,6 @@ pub fn refusal(response: Response, what: &str) -> BoxFuture<'_, Failure> {
         let Some(error) = envelope.ok().and_then(|mut it| it.errors.pop()) else {
             return broken();
         };
-        if error.code == NO_ROUTE {
-            return Failure::unavailable(format!(
-                "this needs the database's leader, which runs an older release without {what}: upgrade the voters"
-            ));
-        }
         let kind = header::text(&head.headers, headers::FAILURE);
         let mut failure = Failure::from(StreamError {
             status: head.status.as_u16(),

@@ -94,9 +94,6 @@ impl Peer {
             let kind = kind.and_then(|kind| FailureKind::from_name(kind.to_str().ok()?));
             match answer.status() {
                 StatusCode::OK => Ok(answer.into_body()),
-                StatusCode::NOT_FOUND => {
-                    Err(failed(FailureKind::Unavailable, "its version is too old"))
-                }
                 _ => {
                     let text = String::from_utf8_lossy(answer.body());
                     Err(failed(kind.unwrap_or(FailureKind::Unavailable), &text))

@@ -239,30 +239,6 @@ async fn relay_leaves_a_source_that_turns_stale_and_keeps_the_next_for_a_heartbe
 }
 
 #[tokio::test]
-async fn leader_without_the_route_is_named_as_an_older_release() {
-    use tidemark_protocol::crc::MessageCrc;
-
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let replica = Server::replica_of(&format!("http://{}", listener.local_addr().unwrap())).await;
-    let refusal = replica.get("/nowhere").await.text().to_owned();
-    let crc = MessageCrc::of(
-        &["404"],
-        [("content-type", &b"application/json"[..])].into_iter(),
-        None,
-    );
-    let headers = [
-        ("content-type", "application/json".to_owned()),
-        ("tidemark-guard", crc.to_string()),
-    ];
-    let old = axum::Router::new().fallback((axum::http::StatusCode::NOT_FOUND, headers, refusal));
-    tokio::spawn(axum::serve(listener, old).into_future());
-    for path in [CHANGES, "/tidemark/v1/databases/shop/live?sql=SELECT+1"] {
-        let message = replica.get(path).await.failure(503, 7905, "unavailable");
-        assert!(message.contains("older release"), "{message}");
-    }
-}
-
-#[tokio::test]
 async fn token_has_a_bound_and_a_rate_and_its_removal_ends_its_streams() {
     let keyring = Keyring::default();
     keyring.set_tokens(vec!["secret".to_owned(), "other".to_owned()]);

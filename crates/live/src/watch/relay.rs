@@ -70,7 +70,7 @@ impl Relay {
         response: Response,
     ) -> Result<(DatabaseId, Self), Failure> {
         let Some(database) = header::parsed(response.headers(), headers::DATABASE) else {
-            return Err(refusal(response, "streams and live queries").await);
+            return Err(refusal(response).await);
         };
         let _counted = (
             gateway.sockets.take(SUBSCRIBER_BYTES)?,
