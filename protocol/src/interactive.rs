@@ -63,6 +63,8 @@ pub struct Run {
     pub connection: ConnectionState,
     /// The tables to which the caller is limited, if any.
     pub tables: Option<Arc<TableRights>>,
+    /// See [`Call::hides_traces`](crate::Call::hides_traces).
+    pub hides_traces: bool,
 }
 
 impl Run {
@@ -71,6 +73,7 @@ impl Run {
         Renderer::new(self.shape, self.form, bounds, served_by)
             .on(Some(self.connection.clone()))
             .limited_to(self.tables.clone())
+            .hiding_traces(self.hides_traces)
     }
 }
 

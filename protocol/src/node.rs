@@ -65,6 +65,14 @@ pub struct Call {
     pub since_ms: u64,
 }
 
+impl Call {
+    /// Whether the caller may not see the traces that search indexes and statistics keep of deleted rows. They tell no time, so
+    /// that holds for everybody who does not see all of the past.
+    pub const fn hides_traces(&self) -> bool {
+        self.since_ms > 0
+    }
+}
+
 /// A request to run statements as one transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Execute {
@@ -118,6 +126,7 @@ impl Execute {
         Renderer::new(self.shape, self.form, bounds, served_by)
             .on(self.connection.clone())
             .limited_to(self.tables.clone())
+            .hiding_traces(self.call.hides_traces())
     }
 
     /// Returns the tighter of the two time limits, for error messages.

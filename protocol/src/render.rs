@@ -83,6 +83,11 @@ pub trait ResultSink {
         None
     }
 
+    /// Whether the client may not see the traces that search indexes and statistics keep of deleted rows.
+    fn hides_traces(&self) -> bool {
+        false
+    }
+
     /// Called in place of `columns` for [`Interest::TypedRows`]: with the declared type of each column that has
     /// one.
     fn typed_columns(&mut self, names: &[&str], types: &[Option<&str>]) -> Result<(), AnswerLimit> {
@@ -409,6 +414,7 @@ pub struct Renderer {
     is_for_doubles: bool,
     connection: Option<Box<ConnectionState>>,
     tables: Option<Arc<TableRights>>,
+    hides_traces: bool,
 }
 
 impl Renderer {
@@ -442,6 +448,7 @@ impl Renderer {
             is_for_doubles,
             connection: None,
             tables: None,
+            hides_traces: false,
         }
     }
 
@@ -456,6 +463,13 @@ impl Renderer {
     #[must_use]
     pub fn limited_to(mut self, tables: Option<Arc<TableRights>>) -> Self {
         self.tables = tables;
+        self
+    }
+
+    /// Keeps the statements from reading traces of deleted rows.
+    #[must_use]
+    pub fn hiding_traces(mut self, hides_traces: bool) -> Self {
+        self.hides_traces = hides_traces;
         self
     }
 
@@ -483,6 +497,10 @@ impl Renderer {
 }
 
 impl ResultSink for Renderer {
+    fn hides_traces(&self) -> bool {
+        self.hides_traces
+    }
+
     fn tables(&self) -> Option<&Arc<TableRights>> {
         self.tables.as_ref()
     }

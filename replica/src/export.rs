@@ -48,7 +48,9 @@ pub(crate) async fn export(
     let exporting = state.on_thread(move || {
         let _held = permit;
         let output = while_open(Arc::clone(&copy), Arc::clone(&open), output);
-        let exported = open.database.export(&options, until.into_std(), output);
+        let exported =
+            open.database
+                .export_for(call.hides_traces(), &options, until.into_std(), output);
         copy.report_damage(&open.database);
         exported
     });

@@ -74,6 +74,7 @@ pub use sql::Purpose;
 pub use sql::cache_metrics::{CacheStats, cache_stats};
 pub use sql::regexp::pattern::Patterns;
 pub use sql::run_control::{Control, Stamp};
+pub use sql::traces::{REMOVE_TRACES, TRACES};
 pub use state::connection_pool::ConnectionPools;
 pub use state::idle::{IdleRule, close_idle_connections};
 pub use state::listeners::{Batch, Listener, ListenerGuard, Listeners};

@@ -37,6 +37,7 @@ pub(crate) mod sql_buffer;
 mod table_drops;
 mod table_rights;
 mod temporary;
+pub(crate) mod traces;
 mod transaction_size;
 mod vectors;
 mod view_depth;
@@ -370,6 +371,7 @@ impl Sql {
         self.connection.bound(control.deadline, control.steps_max);
         let mut run = Run::new(options, sink.interest() == Interest::Description);
         run.tables = sink.tables().cloned();
+        run.hides_traces = sink.hides_traces();
         self.connection.keep_unused_joins(run.tables.is_some());
         if let (Some(admission), Some(token)) = (options.admission, token)
             && admission.has_foreign_keys_off(token)

@@ -161,6 +161,7 @@ impl Stream<'_> {
             form: self.options.form,
             connection: self.connection(),
             tables: None,
+            hides_traces: true,
         })
     }
 

@@ -69,8 +69,15 @@ static Table *tidemarkShadowOwner(sqlite3 *db, Table *pTab){
   return pOwner && sqlite3IsShadowTableOf(db, pOwner, pTab->zName) && !tidemarkOmitsShadow(pOwner, zTail) ? pOwner : pTab;
 }
 
+/* Whether SQLite or libSQL may leave parts of deleted rows in the rows of this table. */
+static int tidemarkKeepsTraces(Table *pTab, Table *pOwner){
+  if( pTab==pOwner ) return sqlite3StrICmp(pTab->zName, "sqlite_stat4")==0;
+  const char *zTail = strrchr(pTab->zName, '_');
+  return !sqlite3StrICmp(zTail, "_data") || !sqlite3StrICmp(zTail, "_idx") || !sqlite3StrICmp(zTail, "_node") || !sqlite3StrICmp(zTail, "_shadow");
+}
+
 void tidemark_opened_tables(sqlite3_stmt *pStmt, void *pArg, void (*xTable)(void*, const char*, int, const void*)){
-  enum { WRITES = 1, CLEARS = 2, VIRTUAL = 4, MODULE = 8, NESTED = 16, PROLOGUE = 32 };
+  enum { WRITES = 1, CLEARS = 2, VIRTUAL = 4, MODULE = 8, NESTED = 16, PROLOGUE = 32, TRACES = 64 };
   Vdbe *v = (Vdbe*)pStmt;
   for(SubProgram main={ .aOp = v->aOp, .nOp = v->nOp, .pNext = v->pProgram }, *pSub=&main; pSub; pSub=pSub->pNext){
     Trigger *pTrigger = pSub->token;
@@ -90,7 +97,9 @@ void tidemark_opened_tables(sqlite3_stmt *pStmt, void *pArg, void (*xTable)(void
       }
       if( pVtab==0 && iDb!=0 ) continue;
       Table *pTab = tidemarkFindTable(v->db, root, pVtab);
-      if( pTab && !pVtab ) pTab = tidemarkShadowOwner(v->db, pTab);
+      Table *pOwner = pTab && !pVtab ? tidemarkShadowOwner(v->db, pTab) : pTab;
+      if( pOwner && tidemarkKeepsTraces(pTab, pOwner) && pOp[1].opcode!=OP_Count ) flags |= TRACES;
+      pTab = pOwner;
       flags |= pTab ? (IsVirtual(pTab) ? VIRTUAL : 0) : pVtab ? MODULE : 0;
       xTable(pArg, pTab ? pTab->zName : pVtab ? pVtab->pMod->zName : "", flags, pTrigger && pTrigger->zName ? pTrigger : 0);
     }

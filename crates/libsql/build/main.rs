@@ -34,7 +34,7 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// Functions that libSQL lacks. `src/lib.rs` describes them.
-const ADDITIONS: &str = include_str!("additions.c");
+const ADDITIONS: &str = concat!(include_str!("additions.c"), include_str!("vector_links.c"));
 
 fn main() -> ExitCode {
     if let Err(error) = build() {

@@ -58,6 +58,10 @@ unsafe extern "C" {
         ),
     );
 
+    /// Gives all connections the internal function `tidemark_live_links(index, block)`. It returns a block of that vector index
+    /// without its links to deleted or changed vectors. SQLite must be initialised, and no other thread may use it.
+    pub fn tidemark_add_live_links();
+
     /// Tells the hook below in how many triggers and actions of foreign keys its change is nested.
     pub fn sqlite3_preupdate_depth(connection: *mut sqlite3) -> std::ffi::c_int;
 

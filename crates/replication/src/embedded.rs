@@ -115,6 +115,8 @@ pub struct PageLog {
     written: Vec<PageNo>,
     /// The pages written since generation `generations.full` began.
     pub since: BTreeSet<PageNo>,
+    /// The database has no traces of rows that were deleted before this time, in milliseconds since 1970.
+    pub cleaned_ms: u64,
 }
 
 impl PageLog {
@@ -150,6 +152,7 @@ impl PageLog {
             at,
             written: Vec::new(),
             since,
+            cleaned_ms: 0,
         })
     }
 

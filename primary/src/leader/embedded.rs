@@ -7,6 +7,7 @@
 //! 3. The catalogue records generations before they are sent to a client.
 //! 4. The pages are read from a snapshot of that state, while other requests continue. None is sent if the client
 //!    could not load that state's schema, so it keeps the state that it has. Their unused space is blanked.
+//!    Before a token that may not see the past gets its first pages, the traces of deleted rows are removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tidemark_host::Deadline;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, PullResult, PullTarget};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
+    Call, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
@@ -66,9 +67,9 @@ impl Leader<'_> {
         uuid: DatabaseId,
         wanted: PullTarget,
         output: DumpOutput,
-        deadline: Deadline,
+        call: Call,
     ) -> Result<PullResult, Failure> {
-        let term = self.term;
+        let (term, deadline) = (self.term, Deadline::of(&call));
         let (catalogue, handle) = self.open(uuid, deadline).await?;
         let database = handle.id();
         let name = catalogue.get(database).map(|entry| entry.name.clone());
@@ -96,6 +97,13 @@ impl Leader<'_> {
             None
         };
         let mut log = log.lock().await;
+        let of_term = log.as_ref().filter(|it| it.term == term);
+        let mut cleaned_ms = of_term.map_or(0, |it| it.cleaned_ms);
+        if cleaned_ms < call.since_ms {
+            cleaned_ms = self.context.environment.clock.unix_ms();
+            let removed = self.remove_traces(&named.handle, deadline).await;
+            removed.map_err(traces_remain)?;
+        }
         let source = Arc::clone(named.handle.database());
         let snapshot = self
             .context
@@ -104,7 +112,9 @@ impl Leader<'_> {
         let snapshot = snapshot.map_err(|error| storage_failure(&error, uuid))?;
         let state = (snapshot.position(), snapshot.page_count());
         self.advance_log(&named, &mut log, state).await?;
-        let reply = log.as_ref().ok_or_else(not_leading)?.reply(wanted, state.1);
+        let advanced = log.as_mut().ok_or_else(not_leading)?;
+        advanced.cleaned_ms = cleaned_ms;
+        let reply = advanced.reply(wanted, state.1);
         drop(log);
         let reply =
             reply.map_err(|error| Failure::bad_request(format!("database {uuid}: {error}")))?;
@@ -326,6 +336,13 @@ impl Output {
         let piece = std::mem::take(&mut self.piece);
         piece.is_empty() || (self.output)(Bytes::from(piece))
     }
+}
+
+fn traces_remain(mut failure: Failure) -> Failure {
+    let why = "the embedded replica was not synced, because the traces of deleted rows could not be removed, \
+        which only a token that was made with --history may get: ";
+    failure.message.insert_str(0, why);
+    failure
 }
 
 pub(crate) fn pull_timed_out(limit: Duration) -> Failure {

@@ -25,6 +25,7 @@ mod retries;
 mod revert;
 mod start;
 mod template;
+mod traces;
 mod undelete;
 mod visible_past;
 

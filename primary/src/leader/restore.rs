@@ -46,7 +46,9 @@ impl Leader<'_> {
         let exported = self.context.on_sql_thread(move || {
             let _permit = permit;
             let (expires, output) = (deadline.expires.into_std(), handle.while_open(output));
-            state.database().export(&options, expires, output)
+            state
+                .database()
+                .export_for(call.hides_traces(), &options, expires, output)
         });
         let failure =
             |error| export_failure(error, |error| read_failure(error, uuid, deadline.limit));

@@ -367,7 +367,8 @@ impl Writer {
             Rules::Script => {
                 let mut sink = ScriptRenderer::new(served_by)
                     .on(request.connection.clone())
-                    .limited_to(request.tables.clone());
+                    .limited_to(request.tables.clone())
+                    .hiding_traces(request.call.hides_traces());
                 let ran =
                     owner.execute_under(rules, rights, statements, &stamp, &control, &mut sink);
                 ran.map(|transaction| (sink.finish(), transaction))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidemark_engine::ExportError;
 use tidemark_host::Deadline;
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, DatabaseId, Exported, Failure};
+use tidemark_protocol::{Bookmark, Call, DatabaseId, Exported, Failure};
 use tidemark_replication::read;
 
 use super::Primary;
@@ -19,9 +19,10 @@ impl Primary {
         &self,
         uuid: DatabaseId,
         options: DumpOptions,
-        deadline: Deadline,
+        call: Call,
         output: DumpOutput,
     ) -> Result<Exported, Failure> {
+        let deadline = Deadline::of(&call);
         let catalogue = self.catalogue.require()?;
         let handle = self
             .catalogue
@@ -35,7 +36,10 @@ impl Primary {
             let _held = permit;
             let output = Arc::clone(&handle).while_open(output);
             let expires = deadline.expires.into_std();
-            let exported = handle.database().export(&options, expires, output);
+            let exported =
+                handle
+                    .database()
+                    .export_for(call.hides_traces(), &options, expires, output);
             exported.map_err(|error| export_failure(error, &handle, deadline.limit))
         };
         // After the deadline the thread stops by itself.

@@ -93,14 +93,14 @@ impl Primary {
             }
             Operation::Export(id, options, output) => at_any_node(async move {
                 self.resources.check_rejoined()?;
-                self.export_database(id, options, deadline, output).await
+                self.export_database(id, options, call, output).await
             }),
             Operation::ExportPast(id, at, options, output) => change(move |leader| async move {
                 let export = leader.export_past(id, at, options, call, output);
                 within(deadline, export).await?
             }),
             Operation::Pull(id, wanted, output) => change(move |leader| async move {
-                let pulled = deadline.timeout(leader.pull(id, wanted, output, deadline));
+                let pulled = deadline.timeout(leader.pull(id, wanted, output, call));
                 pulled.await.map_err(|_| pull_timed_out(deadline.limit))?
             }),
             Operation::BookmarkAt(id, at) => read(move |leader| async move {

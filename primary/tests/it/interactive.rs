@@ -83,6 +83,7 @@ pub(crate) fn begin(mode: Mode) -> Action {
 fn statement(sql: &str) -> Action {
     Action::Run(Run {
         tables: None,
+        hides_traces: false,
         statements: vec![Statement {
             sql: sql.to_owned(),
             params: vec![],

@@ -21,6 +21,7 @@ pub struct ScriptRenderer {
     out: Vec<u8>,
     connection: Option<Box<ConnectionState>>,
     tables: Option<Arc<TableRights>>,
+    hides_traces: bool,
 }
 
 impl ScriptRenderer {
@@ -33,6 +34,7 @@ impl ScriptRenderer {
             out: b"[]".to_vec(),
             connection: None,
             tables: None,
+            hides_traces: false,
         }
     }
 
@@ -50,6 +52,13 @@ impl ScriptRenderer {
         self
     }
 
+    /// Keeps the statements from reading traces of deleted rows.
+    #[must_use]
+    pub fn hiding_traces(mut self, hides_traces: bool) -> Self {
+        self.hides_traces = hides_traces;
+        self
+    }
+
     /// The finished `result` array.
     pub fn finish(self) -> Rendered {
         Rendered {
@@ -61,6 +70,10 @@ impl ScriptRenderer {
 }
 
 impl ResultSink for ScriptRenderer {
+    fn hides_traces(&self) -> bool {
+        self.hides_traces
+    }
+
     fn tables(&self) -> Option<&Arc<TableRights>> {
         self.tables.as_ref()
     }

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::json;
-use tidemark_tests::{Api, Cluster, Place, Reply, SigningKey};
+use tidemark_tests::{Api, Cluster, Place, Reply, SigningKey, TransferTool};
 
 use crate::node_program;
 
@@ -159,6 +159,123 @@ async fn no_token_is_minted_from_rights_that_are_empty_or_misplaced() {
     assert_eq!(site.mint(ROOT, "?authorization=", "").await.status, 400);
     let of_turso = r#"{"permissions":{"read_attach":{"databases":[]}}}"#;
     assert_eq!(site.mint(ROOT, "", of_turso).await.status, 200);
+}
+
+/// Leaves each of [`MARKS`] in a search index or in the statistics, and in no row.
+const LEAVE_TRACES: [&str; 2] = [
+    "CREATE VIRTUAL TABLE f USING fts5(v, content = '', contentless_delete = 1); INSERT INTO f (rowid, v) VALUES (1, 'kept'), (2, 'zebra');
+     CREATE TABLE t (v); CREATE INDEX i ON t (v); INSERT INTO t VALUES ('kept'), ('sample'); ANALYZE t;
+     CREATE TABLE p (v F32_BLOB(2)); CREATE INDEX near ON p (libsql_vector_idx(v));
+     INSERT INTO p VALUES (vector32('[1, 2]')), (vector32('[2, 1]')), (vector32(CAST('QRS@TUV@' AS BLOB)));
+     CREATE VIRTUAL TABLE r USING rtree_i32(id, low, high, +note); INSERT INTO r VALUES (1, 5, 6, 'a'), (2, 0x41424344, 0x41424344, 'b')",
+    "DELETE FROM f WHERE rowid = 2; DELETE FROM t WHERE rowid = 2; DELETE FROM p WHERE rowid = 3; DELETE FROM r WHERE id = 2",
+];
+const MARKS: [&str; 4] = ["zebra", "sample", "QRS@TUV@", "ABCDABCD"];
+/// Uses each index, and gives `1 1 1 ok`.
+const SEARCH: &str = "SELECT concat_ws(' ', (SELECT group_concat(rowid) FROM f('kept OR zebra')), (SELECT id FROM vector_top_k('near', '[1, 2]', 1)),
+    (SELECT group_concat(id) FROM r WHERE low >= 5), (SELECT * FROM pragma_integrity_check)) AS found";
+
+impl Site {
+    /// Starts with traces, and returns a token that was made afterwards.
+    async fn with_traces() -> (Self, String) {
+        let site = Self::start().await;
+        for sql in LEAVE_TRACES {
+            site.run(sql).await;
+        }
+        let token = site.token(ROOT, "").await;
+        (site, token)
+    }
+
+    async fn assert_searchable(&self, token: &str, database: &str) {
+        let found = self.leader(token).query(database, SEARCH).ok().await;
+        assert_eq!(found.rows()[0], json!({ "found": "1 1 1 ok" }));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_token_reads_no_traces_by_sql() {
+    let (site, token) = Site::with_traces().await;
+    site.run(
+        "CREATE TABLE own_data (id, block); CREATE VIEW blocks AS SELECT id, block FROM f_data;
+         CREATE VIRTUAL TABLE spy USING fts5(block, content = blocks, content_rowid = id)",
+    )
+    .await;
+    let api = site.leader(&token);
+    for sql in [
+        "SELECT block FROM f_data",
+        "SELECT 1 FROM f_idx WHERE segid = 1 AND term > 'a'",
+        "SELECT data FROM near_shadow",
+        "SELECT data FROM r_node",
+        "SELECT sample FROM sqlite_stat4",
+        "UPDATE sqlite_stat4 SET neq = neq RETURNING sample",
+        "INSERT INTO own_data SELECT * FROM f_data",
+        "CREATE TABLE stolen AS SELECT * FROM blocks",
+        "SELECT block FROM spy",
+    ] {
+        // The second try may find the statement in a cache.
+        for _ in 0..2 {
+            let reply = api.query("shop", sql).send().await.expect("an answer");
+            assert_eq!(reply.status, 403, "{sql}: {}", reply.text);
+            assert!(reply.text.contains("--history"), "{sql}: {}", reply.text);
+            site.run(&sql.replace("TABLE", "TABLE IF NOT EXISTS")).await;
+            site.run("DROP TABLE IF EXISTS stolen").await;
+        }
+    }
+    let steps = ["BEGIN", "SELECT block FROM f_data"]
+        .map(|sql| json!({ "type": "execute", "stmt": { "sql": sql } }));
+    let (hrana, body) = (api.clone().undescribed(), json!({ "requests": steps }));
+    let sent = hrana.send(Method::POST, "/db/shop/v2/pipeline", &[], body.to_string());
+    let text = sent.await.expect("an answer").text;
+    assert!(text.contains("--history"), "{text}");
+
+    site.assert_searchable(&token, "shop").await;
+    let harmless =
+        "SELECT block FROM own_data; SELECT count(*) FROM f_data; ANALYZE t; DROP INDEX i";
+    api.query("shop", harmless).ok().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_for_a_new_token_has_no_traces_and_can_be_searched() {
+    let (site, token) = Site::with_traces().await;
+    let dump = async |token: &str| {
+        let api = site.leader(token).undescribed();
+        api.get("/db/shop/dump").await.expect("an answer").text
+    };
+    let marks_in = |dump: &str| {
+        let hex = |mark: &str| String::from_iter(mark.bytes().map(|it| format!("{it:02x}")));
+        MARKS.map(|it| dump.to_lowercase().contains(&hex(it)))
+    };
+    let clean = dump(&token).await;
+    assert_eq!(marks_in(&clean), [false; 4], "{clean}");
+    // No export has the samples or the nodes of an R*Tree.
+    assert_eq!(marks_in(&dump(ROOT).await), [true, false, true, false]);
+
+    site.leader(ROOT).create("copy").await;
+    let path = "/v1/organizations/any/databases/copy/auth/tokens";
+    let api = site.leader(ROOT).undescribed();
+    let minted = api.send(Method::POST, path, &[], String::new()).await;
+    let minted = minted.expect("an answer");
+    let importer = minted.json["jwt"].as_str().expect("a token");
+    let tool = TransferTool::through(site.leader(importer), site.cluster.primary.url());
+    tool.import("copy", &clean).await;
+    site.assert_searchable(ROOT, "copy").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_replica_of_a_new_token_gets_no_traces() {
+    let (site, token) = Site::with_traces().await;
+    for (token, has_marks) in [(ROOT, true), (&token, false)] {
+        let file = site.file(token, "shop").await;
+        assert_eq!(MARKS.map(|it| file.contains(it)), [has_marks; 4]);
+    }
+    site.assert_searchable(&token, "shop").await;
+
+    // What is deleted later was open to the token, so it costs no second cleaning.
+    let state = site
+        .run("INSERT INTO f (rowid, v) VALUES (3, 'later')")
+        .await;
+    site.file(&token, "shop").await;
+    assert_eq!(site.run("SELECT 1").await, state);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -165,8 +165,9 @@ pub(crate) async fn export(call: Call<'_>, body: axum::body::Body) -> Reply {
             end: Some(Ok(file)),
             ..
         }) = &status
-            && let Some(since_ms) = file.past_since_ms
-            && let Err(failure) = caller.check_history_since(since_ms, "the export of a past state")
+            && (file.is_past || file.since_ms < caller.since_ms())
+            && let Err(failure) =
+                caller.check_history_since(file.since_ms, "the export of a past state")
         {
             return envelope::failure(&failure);
         }
@@ -260,7 +261,7 @@ async fn run(
     let tables = options.tables.len();
     info!(%database, no_schema, no_data, tables, "export begins");
     let transfers = &gateway.transfers;
-    let (format, past_since_ms) = (output.format, content.past.map(|_| caller.since_ms()));
+    let (format, is_past) = (output.format, content.past.is_some());
     let conversion = Conversion::FromSql(output);
     let written = write(gateway, caller, database, content, job, Arc::clone(&permit));
     let outcome = async {
@@ -302,7 +303,8 @@ async fn run(
             Ok(ExportFile {
                 name,
                 secret,
-                past_since_ms,
+                since_ms: caller.since_ms(),
+                is_past,
             })
         }
         Err(failure) => {

@@ -33,8 +33,9 @@ pub(crate) const RETRY_WINDOW: Duration = Duration::from_secs(600);
 pub(crate) struct ExportFile {
     pub(crate) name: String,
     pub(crate) secret: Secret,
-    /// For the export of a past state: how far back the token that has asked for it may see.
-    pub(crate) past_since_ms: Option<u64>,
+    /// How far back the token that has asked for it may see.
+    pub(crate) since_ms: u64,
+    pub(crate) is_past: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]

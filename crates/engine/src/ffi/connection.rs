@@ -383,6 +383,11 @@ impl Connection {
         self.switch(c::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
     }
 
+    /// Says whether statements are kept from writing to the shadow tables of virtual tables.
+    pub(crate) fn protect_shadow_tables(&self, protects: bool) -> Result<(), Code> {
+        self.switch(c::SQLITE_DBCONFIG_DEFENSIVE, protects)
+    }
+
     fn switch(&self, option: c_int, is_on: bool) -> Result<(), Code> {
         // SAFETY: the connection is open, and both options take these two arguments.
         Code::check(unsafe {

@@ -16,6 +16,7 @@ use super::lost_pragma::LostPragma;
 use super::request_texts::Text;
 use super::run::{Run, WRONG_PARAM_COUNT};
 use super::schema::SchemaChange;
+use super::traces::REMOVE_TRACES;
 use super::{Access, NO_STATEMENT, RunError, Sql};
 use crate::ffi::{Code, Prepared, refusal, take_double_quoted_strings};
 use crate::sabotage;
@@ -55,6 +56,9 @@ impl Sql {
             let result = self.run_one(&mut prepared, text.params, is_last, run, sink);
             self.cached.put(text.sql, prepared);
             return result;
+        }
+        if text.sql == REMOVE_TRACES && !run.describe_only {
+            return self.remove_traces(run, sink);
         }
         if run.is_step_limited() && text.sql.len() > CACHED_TEXT_BYTES_MAX {
             // Compiling has no step limit, so a step-limited attempt must not compile long SQL.

@@ -61,6 +61,8 @@ pub(super) struct Run<'a> {
     pub(super) lost_pragma: Option<LostPragma>,
     /// The tables to which the client is limited, if any.
     pub(super) tables: Option<Arc<TableRights>>,
+    /// The client may not see traces of deleted rows.
+    pub(super) hides_traces: bool,
 }
 
 impl RunOptions<'_> {
@@ -89,6 +91,7 @@ impl<'a> Run<'a> {
             kept: KeptValues::default(),
             lost_pragma: None,
             tables: None,
+            hides_traces: false,
         }
     }
 
@@ -155,6 +158,7 @@ impl Sql {
             return Err(RunError::Forbidden { right });
         }
         let mut watched = self.check_tables(prepared, run, statement)?;
+        self.check_traces(prepared, run, statement)?;
         // EXPLAIN needs no parameter values. SQLite treats missing ones as NULL.
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
@@ -250,8 +254,9 @@ impl Sql {
             });
         }
         // A reader outside a transaction may have met a newer schema. Its rows have not left the node yet.
-        if run.tables.is_some() && is_read_only && prepared.was_recompiled() {
+        if (run.tables.is_some() || run.hides_traces) && is_read_only && prepared.was_recompiled() {
             self.check_tables(prepared, run, statement)?;
+            self.check_traces(prepared, run, statement)?;
         }
         let mut duration = started.elapsed();
         let (rows_read, rows_written) = (prepared.take_rows_read(), prepared.take_rows_written());

@@ -40,7 +40,7 @@ const READING_PRAGMAS: [&str; 4] = [
     "quick_check",
 ];
 /// The content of a full-text index is followed through so many others.
-const CONTENT_DEPTH_MAX: usize = 4;
+pub(super) const CONTENT_DEPTH_MAX: usize = 4;
 /// The names of the objects that a node itself reads, such as the view of named statements, begin with this.
 const OWN_PREFIX: &str = "tidemark_";
 
@@ -345,7 +345,7 @@ impl TableCheck<'_> {
                 .then_some(())
                 .ok_or_else(|| DataRead.refusal_of(&format!("reading {name}")))
         } else if table.has(OpenedTable::VIRTUAL) {
-            let sql = self.definition(&table.name);
+            let sql = definition(self.connection, &table.name).unwrap_or_default();
             match external_content(&sql) {
                 Some(content) => (self.check_select(&content, depth + 1))
                     .and_then(|()| rights.check(&table.name, DataRead)),
@@ -376,14 +376,6 @@ impl TableCheck<'_> {
         Some(prepared.ok()?.opened_tables())
     }
 
-    /// Returns the statement that has created a table, or an empty text.
-    fn definition(&self, name: &str) -> String {
-        let found = self
-            .connection
-            .internally(|| texts(self.connection, DEFINITION, name));
-        found.ok().and_then(|mut it| it.pop()).unwrap_or_default()
-    }
-
     /// Returns the query that answers `PRAGMA table_rights`.
     pub(super) fn listing(&self) -> Result<String, Code> {
         let mut rows = Vec::new();
@@ -411,6 +403,12 @@ impl TableCheck<'_> {
         }
         Ok(listing_of(&rows))
     }
+}
+
+/// Returns the statement that has created a table, or an empty text.
+pub(super) fn definition(connection: &Connection, table: &str) -> Result<String, Code> {
+    let found = connection.internally(|| texts(connection, DEFINITION, table));
+    Ok(found?.pop().unwrap_or_default())
 }
 
 /// Returns a query with these rows, and the columns of `PRAGMA table_rights`.

@@ -10,6 +10,7 @@ mod plan;
 mod schema;
 mod search_indexes;
 
+use std::ffi::CString;
 use std::time::Instant;
 
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
@@ -22,16 +23,27 @@ pub(crate) use self::plan::KEEP_HIGHEST;
 use self::schema::SchemaReader;
 use crate::database::{Database, read_error};
 use crate::error::{ExportError, ReadError};
-use crate::ffi::Prepared;
+use crate::ffi::{Code, Connection, Prepared};
 use crate::read::readers::Reader;
 use crate::sql::run_control::Control;
-use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error};
+use crate::sql::{Access, RunError, RunOptions, Sql, Texts, engine_error, failure};
 
 impl Database {
     /// Writes the database as SQL to `output`, and returns the exported position. Fails if `output` is closed or the deadline passes.
     /// The deadline does not interrupt a blocked `output`, which needs its own timeout.
     pub fn export(
         &self,
+        options: &DumpOptions,
+        deadline: Instant,
+        output: DumpOutput,
+    ) -> Result<Position, ExportError> {
+        self.export_for(false, options, deadline, output)
+    }
+
+    /// Like [`Self::export`]. With `hides_traces`, the search indexes in it keep nothing of deleted rows.
+    pub fn export_for(
+        &self,
+        hides_traces: bool,
         options: &DumpOptions,
         deadline: Instant,
         output: DumpOutput,
@@ -43,7 +55,13 @@ impl Database {
         let failed = |error| read_error(error, shared, &control);
         let mut reader = Reader::open(shared).map_err(|error| failed(RunError::Storage(error)))?;
         let position = reader.pin_and_load_schema(&control).map_err(failed)?;
-        dump(&mut reader.sql, options, &control, output, failed)?;
+        dump(
+            &mut reader.sql,
+            (options, hides_traces),
+            &control,
+            output,
+            failed,
+        )?;
         if shared.is_damaged() {
             return Err(damaged().into());
         }
@@ -54,7 +72,7 @@ impl Database {
 /// Dumps the database in one read transaction, which is left open.
 fn dump(
     sql: &mut Sql,
-    options: &DumpOptions,
+    (options, hides_traces): (&DumpOptions, bool),
     control: &Control,
     output: DumpOutput,
     failed: impl Fn(RunError) -> ReadError,
@@ -66,6 +84,12 @@ fn dump(
     edited.map_err(&failed)?;
     let mut literal = RealParser::new(sql)?;
     let plan = schema.finish(options, sql.connection().old_groups())?;
+    if hides_traces {
+        let connection = sql.connection();
+        let doing = "copy a search index without the traces of deleted rows";
+        write_temporary(connection, &plan.clean_copies)
+            .map_err(|code| failed(failure(connection, code, None, 0, doing)))?;
+    }
     let mut dump = Dump::new(plan, output, |text: &str| literal.read(text));
     let statements = dump.statements();
     if !statements.is_empty() {
@@ -80,6 +104,17 @@ fn dump(
     } else {
         Err(ExportError::Unwanted)
     }
+}
+
+/// Runs statements that write only to `temp`, on a reader that is closed afterwards.
+fn write_temporary(connection: &Connection, statements: &[String]) -> Result<(), Code> {
+    connection.run_internal(c"PRAGMA query_only=0")?;
+    connection.protect_shadow_tables(false)?;
+    for sql in statements {
+        let sql = CString::new(&**sql).map_err(|_| Code(Code::ERROR))?;
+        connection.with_internal_functions(|| connection.run_internal(&sql))?;
+    }
+    connection.run_internal(c"PRAGMA query_only=1")
 }
 
 /// Runs statements in the read transaction that is open.

@@ -267,11 +267,9 @@ impl PresentedClaims {
             rights,
             tables,
             allows_history: history.unwrap_or(true),
-            since_ms: self
-                .tidemark
-                .as_ref()
-                .and_then(|own| own.since)
-                .unwrap_or(0),
+            // A token without history sees none of the past, whenever it was made.
+            since_ms: (self.tidemark.as_ref().and_then(|own| own.since))
+                .unwrap_or((history == Some(false)).into()),
             template: self.tidemark.as_ref().and_then(|own| own.template.clone()),
             generation: self.tidemark.as_ref().and_then(|own| own.generation),
             app: None,

@@ -107,6 +107,8 @@ impl Runner {
         let renderer = || {
             Renderer::new(RowShape::Arrays, query.form, bounds, &served_by)
                 .limited_to(query.tables.clone())
+                // Several tokens share this answer.
+                .hiding_traces(true)
         };
         let (mut sink, mut is_unmet) = (renderer(), false);
         shared.metrics.runs.inc();

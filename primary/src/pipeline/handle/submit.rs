@@ -104,9 +104,8 @@ impl DatabaseHandle {
         term: Term,
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
-        let import = move |writer: &mut Writer, write| {
-            writer.import(&file, (call.rights, tables), deadline, write)
-        };
+        let import =
+            move |writer: &mut Writer, write| writer.import(&file, (call, tables), deadline, write);
         self.submit(Some(call), term, deadline, import).await
     }
 

@@ -7,7 +7,7 @@ use tidemark_engine::{Control, ExecuteError, SqlFile, Stamp};
 use tidemark_history::PastPages;
 use tidemark_host::Deadline;
 use tidemark_protocol::render::{Rendered, ScriptRenderer};
-use tidemark_protocol::{Failure, Position, Rights, Seq, TableRights, Transaction};
+use tidemark_protocol::{Call, Failure, Position, Rights, Seq, TableRights, Transaction};
 use tidemark_replication::After;
 use tidemark_revert::{Report, Revert};
 
@@ -18,15 +18,17 @@ impl Writer {
     pub(crate) fn import(
         &mut self,
         file: &SqlFile,
-        (rights, tables): (Rights, Option<Arc<TableRights>>),
+        (call, tables): (Call, Option<Arc<TableRights>>),
         deadline: Deadline,
         write: PendingWrite,
     ) {
         self.execute_bulk(write, deadline.limit, |writer, stamp| {
             let control = Control::until(deadline.expires.into_std());
-            let mut sink = ScriptRenderer::new(&writer.context.served_by).limited_to(tables);
+            let mut sink = ScriptRenderer::new(&writer.context.served_by)
+                .limited_to(tables)
+                .hiding_traces(call.hides_traces());
             let owner = &mut writer.owner;
-            let transaction = owner.execute_file(file, rights, &stamp, &control, &mut sink)?;
+            let transaction = owner.execute_file(file, call.rights, &stamp, &control, &mut sink)?;
             Ok((sink.finish(), transaction))
         });
     }

@@ -84,6 +84,7 @@ pub(in crate::ffi) fn initialize() -> Result<(), Code> {
             return code;
         }
         crate::ffi::clock::wrap();
+        c::tidemark_add_live_links();
         let added = (sqlean::SETS.into_iter()).try_for_each(|it| function_call::add_to_all(it));
         added.map_or_else(|code| code.0, |()| c::SQLITE_OK)
     });

@@ -30,6 +30,8 @@ impl OpenedTable {
     pub(crate) const NESTED: c_int = 16;
     /// SQLite opens it before the statement's own work, which it does only for the counters of AUTOINCREMENT.
     pub(crate) const PROLOGUE: c_int = 32;
+    /// The statement does more than count the rows of a table that may keep traces of deleted rows.
+    pub(crate) const TRACES: c_int = 64;
 
     pub(crate) fn has(&self, flag: c_int) -> bool {
         self.flags & flag != 0

@@ -61,6 +61,8 @@ pub(crate) struct StatementFacts {
     pub(crate) reads_header: bool,
     /// What the time of the statement's slowest step depends on.
     pub(crate) step: StepCost,
+    /// The statement was found to read no traces of deleted rows.
+    pub(crate) shows_no_traces: bool,
     /// What the statement does to the tables of vector indexes.
     pub(crate) vectors: VectorChanges,
     /// Each action with its two arguments, if the caller has begun this list. A column's name is left out.

@@ -172,7 +172,7 @@ impl SqliteFile {
     pub fn export(&mut self, options: &DumpOptions, output: DumpOutput) -> Result<(), ExportError> {
         let control = Control::until(Instant::now() + FOREVER);
         let failed = |error| ReadError::from(describe(error));
-        let done = dump(&mut self.sql, options, &control, output, failed);
+        let done = dump(&mut self.sql, (options, false), &control, output, failed);
         self.sql.roll_back().map_err(ReadError::from)?;
         done
     }

@@ -8,7 +8,7 @@ use tidemark_protocol::dump::{
 };
 
 use super::schema::{Object, Schema, Storage};
-use super::search_indexes::{SearchKind, VectorIndexes};
+use super::search_indexes::{SearchKind, VectorIndexes, merged_copy};
 use crate::error::PlanError;
 
 /// D1's internal tables, which it refuses in an import.
@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) tables: Vec<Table>,
     /// The SQL after the last table's rows.
     pub(super) tail: String,
+    /// The statements after which the tables of search indexes show no traces of deleted rows.
+    pub(super) clean_copies: Vec<String>,
 }
 
 /// A table whose rows are read.
@@ -170,7 +172,18 @@ impl Plan {
             }
         }
         text.push_str(LAST_LINE);
-        Ok(Self { tables, tail: text })
+        let mut clean_copies = Vec::new();
+        for (number, table) in exported.iter().enumerate() {
+            clean_copies.extend(part.vectors.pruned_copy(table));
+            if part.is_verbatim(table) {
+                clean_copies.extend(merged_copy(table, number));
+            }
+        }
+        Ok(Self {
+            tables,
+            tail: text,
+            clean_copies,
+        })
     }
 }
 

@@ -7,9 +7,10 @@
 //! | vectors (DiskANN) | its tables verbatim, then the index, which adopts them | the existing index is updated row by row |
 //!
 //! Full-text and vector indexes are copied verbatim where possible, because rebuilding could change them: a full-text index has its own settings and may cover only some rows, and a vector index's
-//! graph is not deterministic.
+//! graph is not deterministic. For a client that may not see traces of deleted rows, temporary tables of the same names hide theirs.
 
-use tidemark_protocol::dump::quote_text;
+use tidemark_protocol::dump::{quote_text, quoted};
+use tidemark_protocol::sql::tokens;
 
 use super::schema::{Object, Schema, Storage};
 
@@ -65,6 +66,31 @@ impl SearchKind {
     }
 }
 
+/// Returns the statements that hide a full-text table's index behind a merged copy of it.
+pub(super) fn merged_copy(table: &Object, number: usize) -> Vec<String> {
+    let using = tokens(&table.sql).find(|it| it.is("using"));
+    let module = &table.sql[using.map_or(0, |it| it.start)..];
+    let copy = format!("tidemark_merged_{number}");
+    let own = |part| quoted(&format!("{}_{part}", table.name));
+    let mut statements = vec![format!("CREATE VIRTUAL TABLE temp.{copy} {module}")];
+    statements.extend(["config", "data", "idx"].map(|part| {
+        format!(
+            "REPLACE INTO temp.{copy}_{part} SELECT * FROM main.{}",
+            own(part)
+        )
+    }));
+    statements.push(format!(
+        "INSERT INTO temp.{copy} ({copy}) VALUES ('optimize')"
+    ));
+    statements.extend(["data", "idx"].map(|part| {
+        format!(
+            "CREATE TEMP VIEW {} AS SELECT * FROM {copy}_{part}",
+            own(part)
+        )
+    }));
+    statements
+}
+
 /// Where libSQL keeps the settings of all indexes of vectors.
 const VECTOR_META_TABLE: &str = "libsql_vector_meta_shadow";
 const VECTOR_INDEX_FUNCTION: &str = "libsql_vector_idx";
@@ -108,6 +134,20 @@ impl<'s> VectorIndexes<'s> {
         let indexes = self.indexes.iter().filter(|index| wanted(&index.table));
         let names: Vec<_> = indexes.map(|index| quote_text(&index.name)).collect();
         (table == VECTOR_META_TABLE).then(|| format!(" WHERE name IN ({})", names.join(",")))
+    }
+
+    /// If `table` has the blocks of a vector index, returns the statement that hides it behind a copy without stale links.
+    pub(super) fn pruned_copy(&self, table: &Object) -> Option<String> {
+        let is_graph = table.name != VECTOR_META_TABLE && self.owns(&table.name);
+        let index = table.name.strip_suffix("_shadow").filter(|_| is_graph)?;
+        let columns = table.columns.iter().map(|column| match &**column {
+            "data" => format!("tidemark_live_links({}, data) AS data", quote_text(index)),
+            other => quoted(other),
+        });
+        let (name, columns) = (quoted(&table.name), Vec::from_iter(columns).join(","));
+        Some(format!(
+            "CREATE TEMP TABLE {name} AS SELECT {columns} FROM main.{name}"
+        ))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -156,7 +156,7 @@ impl Caller<'_> {
             step.call = Deadline::after(max).call(rights, None);
         }
         if let Action::Run(run) = &mut step.action {
-            run.tables = self.tables(database);
+            (run.tables, run.hides_traces) = (self.tables(database), self.since_ms() > 0);
         }
         let has_given_up = self.give_up_writing(&mut step.call);
         // The rate limit does not stop an open transaction, since other writers may be waiting for it to end.
