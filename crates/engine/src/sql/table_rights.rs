@@ -282,11 +282,12 @@ impl TableCheck<'_> {
     ) -> Result<(), Failure> {
         let (rights, name) = (self.rights, &*table.name);
         let is_virtual = table.has(OpenedTable::VIRTUAL);
+        let sql_of = |name: &str| definition(self.connection, name).unwrap_or_default();
         let content = is_virtual
-            .then(|| self.definition(name))
+            .then(|| sql_of(name))
             .and_then(|it| external_content(&it));
         // The triggers of a view's tables write its index, so that index must be named.
-        let owner = content.filter(|it| !self.definition(it).is_empty());
+        let owner = content.filter(|it| !sql_of(it).is_empty());
         let owner = owner.as_deref().unwrap_or(name);
         let lacking = Vec::from_iter(
             TableAction::WRITES
