@@ -42,6 +42,17 @@ impl Client<'_> {
                 past.seq()
             );
         }
+        if past.seq() % 3 == 2 {
+            let traces = ["SELECT term FROM f_idx".to_owned()];
+            let late = Entrance::D1.request(&database.uuid, None, &traces);
+            let late = late.token(&of_a_latecomer());
+            let attempt = async |url: &str| self.send(url, &late).await;
+            let result = self.settle(None, attempt).await?.result;
+            ensure!(
+                result.is_err(),
+                "a new token reads the keys of a search index"
+            );
+        }
         let work = Work::Sql(None, sql);
         self.note(&format!(
             "{} in state {}: {work}",
