@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::io;
 
+use data_encoding::HEXLOWER;
 use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::{PAGE_SIZE, PageNo};
 
-use super::hex;
 use crate::files::finding::Finding;
 use crate::files::wal_format::{FRAME_BYTES, HEADER_BYTES, ValidFrames, WalChecksum, wal_bytes};
 
@@ -48,7 +48,7 @@ impl Frames {
             let sum = WalChecksum::of_header(&header);
             let found = format!(
                 "header {}, checksum {}",
-                hex(&header[..24]),
+                HEXLOWER.encode(&header[..24]),
                 sum.stored(&header[24..])
             );
             let expected = format!("checksum {sum} of a header of ours");
@@ -102,7 +102,7 @@ impl Frames {
             let follows = before.over_frame(&frame) == before.stored(&frame[16..24]);
             if is_present && follows {
                 let found = format!("frame {number} with another salt, and frames behind it");
-                let expected = format!("salt {}", hex(salt));
+                let expected = format!("salt {}", HEXLOWER.encode(salt));
                 return Ok(Some(Finding::damage(path, offset, found, expected)));
             }
             before = before.stored(&frame[16..24]);
@@ -111,8 +111,11 @@ impl Frames {
         // The checksum does not cover the salt, so a match means that only this last frame's salt is damaged.
         if computed == stored {
             self.frame(offset, length, &mut frame)?;
-            let found = format!("frame {number} with salt {}", hex(&frame[8..16]));
-            let expected = format!("salt {}", hex(salt));
+            let found = format!(
+                "frame {number} with salt {}",
+                HEXLOWER.encode(&frame[8..16])
+            );
+            let expected = format!("salt {}", HEXLOWER.encode(salt));
             return Ok(Some(Finding::damage(path, offset, found, expected)));
         }
         // Valid frames after the last commit are an unfinished transaction.
