@@ -121,7 +121,7 @@ impl<'a> Pager<'a> {
 
 /// Reads a big-endian number. Returns 0, an invalid page number, if `at` is out of bounds.
 #[inline]
-pub(crate) fn u32_at(image: &Image, at: usize) -> u32 {
+pub fn u32_at(image: &[u8; PAGE_SIZE], at: usize) -> u32 {
     let bytes = image.get(at..).and_then(<[u8]>::first_chunk);
     bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }

@@ -18,14 +18,13 @@ use std::ops::Range;
 use tidemark_protocol::PAGE_SIZE;
 
 use crate::error::{Result, corrupt};
+use crate::freelist;
 use crate::node::{Cell, Node};
 use crate::pages::{Pager, u32_at};
 use crate::sabotage::{Fault, is_injected};
 
 /// SQLite refuses a deeper tree.
 const DEPTH_MAX: usize = 20;
-/// The offset in page 1 of the pointer to the first freelist trunk page.
-const FREELIST_AT: usize = 32;
 
 /// The page is an overflow page. This is the only flag that outlasts a walk.
 const OVERFLOW: u8 = 1;
@@ -300,16 +299,8 @@ impl<'m> Walk<'m> {
 
     fn visit_free_pages(&mut self, pager: &Pager<'_>) -> Result<()> {
         let list = Tree::new(pager, IN_NEW, None);
-        let mut trunk = u32_at(&*pager.get(1)?, FREELIST_AT);
-        while trunk != 0 {
-            self.enter(&list, trunk, 0)?;
-            let image = pager.get(trunk)?;
-            for index in 0..u32_at(&image, 4) as usize {
-                self.enter(&list, u32_at(&image, 8 + 4 * index), 0)?;
-            }
-            trunk = u32_at(&image, 0);
-        }
-        Ok(())
+        let enter = |page, _| self.enter(&list, page, 0);
+        freelist::visit_free_pages(pager.count, |page| pager.get(page), enter)
     }
 
     fn enter(&mut self, tree: &Tree<'_>, page: u32, parent: u32) -> Result<()> {

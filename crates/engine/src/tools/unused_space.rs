@@ -4,11 +4,9 @@
 //! long value's last page.
 
 use tidemark_protocol::{FILE_HEADER_BYTES, PAGE_SIZE, PageNo};
+use tidemark_rows::{u32_at, visit_free_pages};
 
 type Image = [u8; PAGE_SIZE];
-
-/// Where page 1 has the number of the freelist's first trunk page.
-const FREELIST_AT: usize = 32;
 
 /// The unused space of one state.
 #[derive(Debug)]
@@ -25,15 +23,11 @@ impl UnusedSpace {
         mut read: impl FnMut(PageNo, &mut Image) -> Result<(), E>,
     ) -> Result<Self, E> {
         let (mut image, mut free) = ([0; PAGE_SIZE], Vec::new());
-        read(PageNo(1), &mut image)?;
-        let mut trunk = word(&image, FREELIST_AT);
-        while trunk != 0 && free.len() < page_count as usize {
-            read(PageNo(trunk), &mut image)?;
-            let used = (8 + 4 * word(&image, 4) as usize).min(PAGE_SIZE);
-            free.push((trunk, u16::try_from(used).expect("at most a page")));
-            free.extend((8..used).step_by(4).map(|at| (word(&image, at), 0)));
-            trunk = word(&image, 0);
-        }
+        let read = |page| read(PageNo(page), &mut image).map(|()| image);
+        visit_free_pages(page_count, read, |page, used| {
+            free.push((page, u16::try_from(used).expect("at most a page")));
+            Ok(())
+        })?;
         free.sort_unstable();
         Ok(Self { page_count, free })
     }
@@ -44,7 +38,7 @@ impl UnusedSpace {
         }
         let header = if page.0 == 1 { FILE_HEADER_BYTES } else { 0 };
         // An overflow page begins with a page number. A B-tree's type is too large for one, in a file below 128 GiB.
-        if word(image, header) <= self.page_count {
+        if u32_at(image, header) <= self.page_count {
             return;
         }
         let is_leaf = image[header] & 8 != 0;
@@ -65,10 +59,6 @@ impl UnusedSpace {
             );
         }
     }
-}
-
-fn word(image: &Image, at: usize) -> u32 {
-    u32::from_be_bytes(*image[at..].first_chunk().expect("within the page"))
 }
 
 fn half(image: &Image, at: usize) -> usize {
