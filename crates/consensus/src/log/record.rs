@@ -215,9 +215,20 @@ impl LogState {
             Record::Truncated(kept) => self.last = self.last.min(*kept),
             Record::Purged(id) => {
                 self.purged = self.purged.max(Some(*id));
-                self.last = self.last.max(Some(*id));
+                self.drop_purged_tail();
             }
-            Record::State(state) => *self = state.clone(),
+            Record::State(state) => {
+                *self = state.clone();
+                // Releases up to 0.5.0 may have stored such a tail as the log's end.
+                self.drop_purged_tail();
+            }
         }
+    }
+
+    /// Ends the log at the last purged entry, unless it has later ones. Indexes decide that: when
+    /// openraft installs a snapshot, it keeps a shorter uncommitted tail, whose term may be higher.
+    pub(crate) fn drop_purged_tail(&mut self) {
+        let is_left = |last: &StoredLogId| self.purged.is_none_or(|it| last.index > it.index);
+        self.last = self.last.filter(is_left).max(self.purged);
     }
 }

@@ -341,10 +341,11 @@ impl SegmentScan<'_> {
             self.damage(at, misfit.found, misfit.expected);
         }
         if let Record::State(state) = record {
-            let known = &self.scan.state;
+            let (mut state, known) = (state.clone(), &self.scan.state);
+            state.drop_purged_tail();
             if at == 0 && self.is_first {
                 self.scan.before = state.last;
-            } else if at == 0 && self.scan.is_known && state != known {
+            } else if at == 0 && self.scan.is_known && state != *known {
                 self.damage(at, format!("{state:?}"), format!("{known:?}"));
             }
             self.scan.is_known = true;

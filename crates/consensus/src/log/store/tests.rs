@@ -119,6 +119,41 @@ async fn appending_waits_for_room_until_it_is_flushed_or_will_never_be() {
     }
 }
 
+/// openraft truncates nothing before it installs a snapshot that ends beyond the log.
+#[tokio::test]
+async fn a_purge_beyond_a_tail_of_a_higher_term_lets_the_log_go_on() {
+    let id = |term, index| StoredLogId { term, index };
+    let entry = |term, index| Record::Entry(id(term, index), StoredPayload(EntryPayload::Blank));
+    for (restarts, has_stored_the_tail) in [(false, false), (true, false), (true, true)] {
+        let directory = TempDir::new().expect("temporary directory");
+        let options = options(directory.path());
+        let open =
+            || LogStore::open(&options, None, Fence::default(), Failure::default()).expect("opens");
+        let write = |log: &LogStore, record| log.write("test", |log, _| log.write(record));
+        let mut log = open();
+        for record in [entry(1, 0), entry(1, 1), entry(3, 2)] {
+            write(&log, record).expect("taken");
+        }
+        log.purge(id(2, 6).into()).await.expect("purged");
+        if has_stored_the_tail {
+            // 0.5.0 began its next segment with this state.
+            let mut state = log.shared.state.lock().log.state().clone();
+            state.last = Some(id(3, 2));
+            write(&log, Record::State(state)).expect("taken");
+        }
+        if restarts {
+            log.close();
+            log = open();
+        }
+        let state = log.get_log_state().await.expect("read");
+        assert_eq!(state.last_log_id, Some(LogId::from(id(2, 6))));
+        write(&log, entry(2, 7)).expect("it follows the snapshot");
+        log.close();
+        let entries = open().try_get_log_entries(..).await.expect("read");
+        assert!(entries.iter().map(|entry| entry.index()).eq([7]));
+    }
+}
+
 /// A busy disk must not block openraft's core, which has to answer heartbeats.
 #[tokio::test]
 async fn while_the_disk_is_busy_writers_and_readers_go_on_in_the_next_segment() {
