@@ -79,10 +79,15 @@ impl Lease {
     pub(crate) fn check(&self, fence: &Fence) -> Option<Term> {
         let term = Term(self.term.load(SeqCst));
         let holds = micros(self.begun.elapsed()) < self.ends_us.load(SeqCst)
-            && self.committed.load(SeqCst) <= self.applied.load(SeqCst)
+            && !self.is_applying()
             && self.withdrawn.load(SeqCst) < term.0
             && fence.holds(term);
         holds.then_some(term)
+    }
+
+    /// Whether a commit has left the core, and is not applied yet.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.committed.load(SeqCst) > self.applied.load(SeqCst)
     }
 
     /// Ends the lease for the rest of `term`.

@@ -31,6 +31,7 @@ use crate::log::store::LogStore;
 use crate::membership::change::finish_changes;
 use crate::proposal::rounds::{Rounds, Submitter};
 use crate::resignation::{Resignations, watch_majority};
+use crate::rpc::candidacy_delay::CandidacyDelay;
 use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::late_commit::LastSession;
 use crate::rpc::network::Network;
@@ -104,6 +105,7 @@ impl Consensus {
         let rounds = Arc::new(Rounds::default());
         let network = Network {
             lease: Arc::clone(&read_lease),
+            candidacy: Arc::new(CandidacyDelay::new(config.election_max)),
             transport: Arc::clone(&transport),
             purge_mark: purge_mark.clone(),
             sent_bytes: sent_bytes.clone(),

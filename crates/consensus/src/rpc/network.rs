@@ -26,6 +26,7 @@ use tidemark_protocol::{NodeId, Term};
 use tokio::time::{sleep, timeout};
 
 use super::append_pipeline::AppendPipeline;
+use super::candidacy_delay::CandidacyDelay;
 use super::message::{Request, Response};
 use crate::lease::Lease;
 use crate::log::purge_mark::PurgeMark;
@@ -48,6 +49,7 @@ type Appends<'a> = BoxStream<'a, Result<AppendResult<Cell>, RPCError<Cell>>>;
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) lease: Arc<Lease>,
+    pub(crate) candidacy: Arc<CandidacyDelay>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) purge_mark: PurgeMark,
     /// Bytes of the appends to all peers.
@@ -59,6 +61,7 @@ pub(crate) struct Network {
 #[debug("Peer({node} at {})", member.address)]
 pub(crate) struct Peer {
     pub(crate) lease: Arc<Lease>,
+    pub(crate) candidacy: Arc<CandidacyDelay>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) node: NodeId,
     pub(crate) member: Member,
@@ -118,6 +121,7 @@ impl RaftNetworkFactory<Cell> for Network {
         let transport = self.transport.clone();
         Peer {
             lease: Arc::clone(&self.lease),
+            candidacy: Arc::clone(&self.candidacy),
             transport,
             node: NodeId(target),
             member: member.clone(),
@@ -176,6 +180,10 @@ impl RaftNetworkV2<Cell> for Peer {
         request: VoteRequest<Cell>,
         option: RPCOption,
     ) -> Result<VoteResponse<Cell>, RPCError<Cell>> {
+        if self.lease.is_applying() && self.candidacy.holds_back() {
+            let reason = "not asked, because this voter still applies the log";
+            return Err(self.unreachable(&reason).into());
+        }
         self.ask_vote(Request::PreVote(request.into()), &option)
             .await
     }

@@ -120,6 +120,7 @@ impl Transport for OneChannel {
 pub(super) fn peer(to_open: Option<Channel>, channel: Option<Channel>) -> Peer {
     Peer {
         lease: std::sync::Arc::default(),
+        candidacy: Arc::default(),
         transport: Arc::new(OneChannel(Mutex::new(to_open))),
         node: NodeId(2),
         member: member(NodeId(2)),

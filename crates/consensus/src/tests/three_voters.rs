@@ -138,3 +138,30 @@ async fn deltas_are_sent_at_once_and_stored_when_all_voters_read_them() {
     wait_until(|| nodes.iter().all(has_deltas).then_some(())).await;
     stop(&network).await;
 }
+
+/// The other follower never stands here, so the one that applies wins as soon as it asks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_still_applies_stands_late_but_is_elected_if_no_other_is() {
+    let root = TempDir::new().unwrap();
+    let (network, recorders) = cell_of_three(root.path()).await;
+    commit(&network, 1).await;
+    let may_stand = |node, may| network.voter(node).inner.raft.runtime_config().elect(may);
+    recorders.keys().for_each(|node| may_stand(*node, false));
+    let (old, ..) = network.leader().await;
+    let slow = *recorders.keys().find(|node| **node != old).unwrap();
+    let (voter, recorder) = (network.voter(slow), &recorders[&slow]);
+    wait_until(|| (recorder.seqs() == [1]).then_some(())).await;
+    recorder.0.hold_apply.send_replace(true);
+    let last = Some(commit(&network, 2).await);
+    let is_applying = || voter.metrics().committed >= last && voter.inner.read_lease.is_applying();
+    wait_until(|| is_applying().then_some(())).await;
+
+    network.cut_off(old);
+    let begun = tokio::time::Instant::now();
+    may_stand(slow, true);
+    wait_until(|| voter.led_term()).await;
+    assert!(begun.elapsed() >= voter.inner.lease * 4, "it did not wait");
+    recorder.0.hold_apply.send_replace(false);
+    commit(&network, 3).await;
+    stop(&network).await;
+}
