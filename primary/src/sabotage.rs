@@ -85,3 +85,15 @@ pub(crate) async fn wait_after_template() {
         poll_until(Duration::from_secs(600), || !is_held()).await;
     }
 }
+
+/// Keeps a voter from applying its log, until the test turns the fail point off.
+pub(crate) async fn wait_before_apply() {
+    fn is_held() -> bool {
+        fail_point!("primary::before_apply", |_| true);
+        false
+    }
+
+    if is_held() {
+        poll_until(Duration::from_secs(600), || !is_held()).await;
+    }
+}

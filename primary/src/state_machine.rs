@@ -234,6 +234,7 @@ async fn save(
 #[async_trait]
 impl Machine for StateMachine {
     async fn apply(&mut self, entries: Vec<Committed>) -> Result<(), MachineError> {
+        crate::sabotage::wait_before_apply().await;
         // An installation that has failed is not tried again if the log serves instead.
         (self.databases.context.is_installing).store(false, Ordering::SeqCst);
         for entry in entries {

@@ -68,7 +68,8 @@ pub struct CellMember {
     pub voter: bool,
     /// The index of the last entry that the member is known to have. Only the leader reports it.
     pub matched: Option<u64>,
-    /// The number of log entries that the member lacks. Only the leader reports it.
+    /// The number of log entries that the member lacks. In a [`CellStatus`], those that it has not applied count too. Only the
+    /// leader reports it.
     pub behind: Option<u64>,
     /// Milliseconds since the member last responded. Only the leader reports it.
     pub silent_ms: Option<u64>,
@@ -129,6 +130,9 @@ pub struct CellIntroduction {
     /// The node's clock readings. Versions before 0.4.0 omit them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<ClockReading>,
+    /// The index of the last entry that the node has applied, or 0. Versions before 0.6.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
     /// The node's trouble with its links, if it has any. Versions before 0.4.0 omit it.
     #[serde(default, skip_serializing_if = "LinkReport::is_empty")]
     pub links: LinkReport,

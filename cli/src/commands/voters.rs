@@ -72,7 +72,7 @@ struct RemoveArgs {
 
 #[derive(clap::Args, Debug)]
 struct TransferArgs {
-    /// To this voter, hexadecimal [default: to the one that has most]
+    /// To this voter, hexadecimal [default: to the first that is ready]
     #[arg(value_name = "ID")]
     to: Option<HexNodeId>,
 

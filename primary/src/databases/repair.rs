@@ -19,6 +19,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidemark_consensus::Consensus;
 use tidemark_history::Archive;
 use tidemark_host::Backoff;
@@ -53,14 +54,19 @@ struct Repair {
 }
 
 /// The task that repairs the damaged copies of a voter.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub(crate) struct Repairer {
     pub(crate) node: NodeId,
     pub(crate) databases: Arc<Databases>,
     pub(crate) consensus: Consensus,
     pub(crate) tracker: Arc<LeaderTracker>,
     pub(crate) archive: Option<Arc<Archive>>,
+    #[debug(skip)]
+    pub(crate) ready_successor: Box<FindSuccessor>,
 }
+
+/// Finds a voter that is ready to lead.
+type FindSuccessor = dyn Fn() -> BoxFuture<'static, Option<NodeId>> + Send + Sync;
 
 impl Repairer {
     /// Looks for damage and repairs it, until the node stops.
@@ -219,11 +225,11 @@ impl Repairer {
 
     /// Tries to transfer leadership because of a damaged copy. Returns whether another voter took over.
     async fn transfer_leadership(&self, damaged: LocalId) -> bool {
-        if !self.consensus.has_other_voters() {
+        let Some(to) = (self.ready_successor)().await else {
             return false;
-        }
+        };
         tracing::warn!(database = %damaged, "this leader's copy is damaged: it hands over");
-        let handed_over = self.consensus.transfer(None, TRANSFER_TIMEOUT).await;
+        let handed_over = self.consensus.transfer(Some(to), TRANSFER_TIMEOUT).await;
         handed_over
             .inspect_err(|error| tracing::warn!(%error, "nobody took over"))
             .is_ok()

@@ -222,6 +222,7 @@ mod tests {
             honours_leases: true,
             room: None,
             clock: None,
+            applied: None,
             links: Default::default(),
         }
     }

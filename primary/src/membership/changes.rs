@@ -18,9 +18,10 @@ use tidemark_protocol::cell::{
 };
 use tidemark_protocol::{NodeId, Term};
 use tokio::sync::MutexGuard;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Membership;
+use super::successor::PROBE_PAUSE;
 
 /// The most voters of a cell.
 const VOTERS_MAX: usize = 5;
@@ -192,9 +193,18 @@ impl Membership {
     }
 
     pub(super) async fn transfer_to(&self, to: Option<NodeId>) -> Result<NodeId, CellRefusal> {
-        let to = to.or_else(|| self.successor());
+        let (begun, mut ready) = (Instant::now(), self.ready_successor(to).await);
+        while ready.is_none() && self.consensus.has_other_voters() {
+            if begun.elapsed() >= TRANSFER_TIMEOUT {
+                let text = "the voter that would lead does not answer, or still applies the log";
+                return Err(CellRefusal::new(CellRefusalCode::TimedOut, text.to_owned()));
+            }
+            sleep(PROBE_PAUSE).await;
+            self.leading_term()?;
+            ready = self.ready_successor(to).await;
+        }
         let _revocation = self.revoke_leases().await;
-        let transferred = self.consensus.transfer(to, TRANSFER_TIMEOUT).await;
+        let transferred = self.consensus.transfer(ready, TRANSFER_TIMEOUT).await;
         let leader = transferred.map_err(|error| refusal(&error))?;
         Ok(leader.node)
     }

@@ -62,7 +62,7 @@ impl Membership {
         self.links.lock().broken()
     }
 
-    /// The voter to name in a transfer that may go to any. See [`super::links::Links::successor`].
+    /// The voter to name at a stop if none is ready. See [`super::links::Links::successor`].
     pub(super) fn successor(&self) -> Option<NodeId> {
         let members = self.consensus.members().members;
         self.links.lock().successor(&members)

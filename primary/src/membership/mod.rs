@@ -34,6 +34,7 @@ mod releases;
 mod routes;
 mod shutdown;
 mod status;
+mod successor;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -85,8 +85,10 @@ impl Membership {
             let now: BTreeMap<NodeId, Instant> = fit
                 .map(|member| (member.node, since(member.node)))
                 .collect();
-            if let Some((node, _)) = now.iter().find(|(_, since)| since.elapsed() >= wait) {
-                return Some(*node);
+            for (node, since) in &now {
+                if since.elapsed() >= wait && self.ready_successor(Some(*node)).await.is_some() {
+                    return Some(*node);
+                }
             }
             kept_up_since = now;
         }

@@ -28,6 +28,8 @@ pub(crate) struct MemberReport {
     region: Option<Region>,
     lead_in: Option<Region>,
     backup: Option<bool>,
+    /// The committed entries that the member had yet to apply. `None` after a failed probe.
+    pub(super) unapplied: Option<u64>,
     /// Whether the member runs a release before 0.4.0.
     pub(super) is_older: bool,
     /// The round-trip times that the member measured to its peers.
@@ -64,12 +66,14 @@ impl Membership {
         let way = peers.url_of(member.node, &member.address);
         let note_room = self.databases.context.disk_room.begin_probe(member.node);
         let asked = Instant::now();
+        let committed = self.consensus.metrics().committed.map_or(0, |it| it.0);
         let is_padded = self.links.lock().is_stuck(member.node);
         let Ok(Ok(Ok(answer))) = timeout_at(asked + within, peers.probe(way, is_padded)).await
         else {
             self.links
                 .lock()
                 .note_failure(member.node, asked, Instant::now());
+            self.probed.lock().get_mut(&member.node)?.unapplied = None;
             return None;
         };
         let round_trip = asked.elapsed();
@@ -92,6 +96,7 @@ impl Membership {
         report.region = region.or(report.region.take());
         report.lead_in = location.and_then(|location| location.lead_in.clone());
         report.backup = answer.backup;
+        report.unapplied = Some(answer.applied.map_or(0, |it| committed.saturating_sub(it)));
         report.is_older = !answer.supports(Feature::CorrectedResults);
         report.its_round_trips = location.map_or_else(Vec::new, |said| said.round_trips.clone());
         if report.round_trips.len() == SAMPLES {

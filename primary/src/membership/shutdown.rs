@@ -3,8 +3,8 @@
 //! 1. The leader takes its read leases back, and then admits no new requests. They wait for the next leader, as in any election, and are forwarded to it.
 //!    Replicas are disconnected at once.
 //! 2. The admitted requests get their answers.
-//! 3. The voter that has the longest Raft log starts an election at once, without an election timeout. A voter that
-//!    others do not reach, or that has just resigned, is the last choice.
+//! 3. A voter that was [ready](super::successor) before step 1 starts an election at once, without an election timeout.
+//!    If none was, the one with the longest Raft log does.
 //! 4. The leader tells its successor that the leases have ended.
 //!
 //! Each step has a deadline. If no voter takes over in time, the process still stops, and the others hold an election.
@@ -39,16 +39,14 @@ impl Membership {
             return;
         }
         let begun = Instant::now();
+        let to = self.ready_successor(None).await;
         let _revocation = self.revoke_leases().await;
         let term = self.tracker.serving.send_replace(None);
         if timeout(DRAIN_TIMEOUT, self.drain_writes()).await.is_err() {
             tracing::warn!("writes are in flight still: their clients may learn of no outcome");
         }
-        match self
-            .consensus
-            .transfer(self.successor(), TRANSFER_TIMEOUT)
-            .await
-        {
+        let to = to.or_else(|| self.successor());
+        match self.consensus.transfer(to, TRANSFER_TIMEOUT).await {
             Ok(leader) => {
                 let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
                 tracing::info!(leader = %leader.node, took_ms, "leadership handed over");
@@ -60,11 +58,9 @@ impl Membership {
 
     /// Hands over at once, because this node was elected while it is stopping.
     pub(crate) async fn decline_leadership(&self) {
-        if let Err(error) = self
-            .consensus
-            .transfer(self.successor(), TRANSFER_TIMEOUT)
-            .await
-        {
+        let to = self.ready_successor(None).await;
+        let to = to.or_else(|| self.successor());
+        if let Err(error) = self.consensus.transfer(to, TRANSFER_TIMEOUT).await {
             tracing::warn!(%error, "leadership was not handed over");
         }
     }

@@ -16,10 +16,21 @@ impl Membership {
         let leadership = self.consensus.leadership().borrow().clone();
         let metrics = self.consensus.metrics();
         let index = |at: Option<LogIndex>| at.map(|LogIndex(index)| index);
+        // Only operators get this count: other members add `behind` to `matched` for the log's end.
+        let mut members = self.cell_members();
+        for member in members.iter_mut().filter(|it| it.node != self.config.node) {
+            let unapplied = self
+                .probed
+                .lock()
+                .get(&member.node)
+                .and_then(|it| it.unapplied);
+            let with_unapplied = |lacks| (lacks > 0).then_some(lacks).max(unapplied);
+            member.behind = member.behind.and_then(with_unapplied);
+        }
         CellStatus {
             term: leadership.term,
             leader: leadership.leader.map(|leader| leader.node),
-            members: self.cell_members(),
+            members,
             changing: self.consensus.members().changing,
             committed: index(metrics.committed),
             applied: index(metrics.applied),
@@ -47,6 +58,7 @@ impl Membership {
             clock: Some(self.clock.reading()),
             knows_cells: true,
             honours_leases: true,
+            applied: Some(self.consensus.metrics().applied.map_or(0, |it| it.0)),
             links,
             room: Some(room_of(self.consensus.disk_space_for_leader())),
         }

@@ -52,12 +52,17 @@ impl Primary {
         tasks.spawn("purge the log", this().persist_as_the_log_grows());
         tasks.spawn("remove erased databases", this().remove_erased());
         tasks.spawn("record replicas", this().record_replicas());
+        let membership = Arc::clone(&self.membership);
         let repairer = Repairer {
             node: config.node,
             databases: Arc::clone(&self.databases),
             consensus: self.consensus.clone(),
             tracker: Arc::clone(&self.tracker),
             archive: self.history.archive.clone(),
+            ready_successor: Box::new(move || {
+                let membership = Arc::clone(&membership);
+                Box::pin(async move { membership.ready_successor(None).await })
+            }),
         };
         tasks.spawn("repair databases", repairer.run());
         let open = Arc::clone(&self.context.open);

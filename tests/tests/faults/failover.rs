@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidemark_deploy::Link;
-use tidemark_tests::{Api, Attempt, Cell, Layout, PlainClients, rounds, silence, wait};
+use tidemark_tests::{
+    Api, Attempt, Cell, Cells, Layout, PlainClients, Point, rounds, silence, wait,
+};
 use tokio::task::JoinSet;
 
 use crate::node_program;
@@ -142,6 +144,45 @@ async fn restart_of_the_leader_fails_no_request_at_other_nodes() {
         eprintln!("{} requests, {} failed", attempts.len(), failed.len());
         assert!(failed.is_empty(), "{failed:#?}");
     }
+    cell.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_that_has_the_log_but_still_applies_it_is_shown_as_behind_and_does_not_lead() {
+    let apply = |actions| Point::Set {
+        name: "primary::before_apply",
+        actions,
+    };
+    let mut cell = Cell::start(node_program()).await;
+    let leader = cell.leader().await;
+    // Between equal logs, consensus alone chooses the higher id.
+    let slow = if leader == 2 { 1 } else { 2 };
+    let api = cell.voters[leader].api();
+    cell.voters[slow].set_point(&apply("return")).await;
+    api.create("moments").await;
+    api.query("moments", "CREATE TABLE moment (n)").ok().await;
+    wait::soon("it has the log, and is shown as behind", async || {
+        let status = api.status().await.ok()?.cell?;
+        let member = &status.members[slow];
+        (member.matched >= status.committed && member.behind > Some(0)).then_some(())
+    })
+    .await;
+
+    let (id, voter) = (Cell::voter_id(slow), &cell.voters[leader]);
+    let flags = ["--deadline", "2s", "--cluster-secret", Cells::SECRET];
+    let words = [["voters", "transfer", id.as_str()].as_slice(), &flags].concat();
+    let refused = voter.command(&voter.data(), &words).await;
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success(), "{said}");
+    api.query("moments", "INSERT INTO moment VALUES (1)")
+        .ok()
+        .await;
+
+    cell.voters[leader].stop().await;
+    assert_eq!(cell.successor(leader).await, 3 - leader - slow);
+    cell.voters[slow].set_point(&apply("off")).await;
+    let handed_over = cell.transfer(slow).await;
+    assert!(handed_over.status.success(), "{handed_over:?}");
     cell.stop().await;
 }
 

@@ -107,6 +107,8 @@ const MODEL: &[&str] = &[
 const REPLACED: &[&str] = &["sabotage::replaced_cell"];
 /// The test of a restart in `cells::on_demand` slows a replica down at this point.
 const OPENING: &[&str] = &["replica::before_begin"];
+/// The test of a handover in `failover` keeps a follower from applying at this point.
+const APPLYING: &[&str] = &["primary::before_apply"];
 /// Fail points that lengthen a node's timeouts at its start. `large` and `overload` use them.
 const TIMEOUTS: &[&str] = &[
     "primary::long_timeouts",
@@ -459,7 +461,7 @@ fn every_point_has_its_test() {
     let lists = [
         LEADER, VOTER, WAL, ELECTION, CHECKPOINT, CUT, SEGMENT, INSTALL, REPLICA, RESYNC, MEMBERS,
         REMOVAL, BEGIN, BRANCH, JOINING, GRANTING, CLAIMING, SOURCE, TARGET, CANCEL, TENANTS,
-        CLOCK, MODEL, REPLACED, OPENING, TIMEOUTS,
+        CLOCK, MODEL, REPLACED, OPENING, APPLYING, TIMEOUTS,
     ];
     let mut known: Vec<_> = lists.concat().into_iter().map(str::to_owned).collect();
     known.extend(
