@@ -62,7 +62,7 @@ pub use images::small_copy::SmallCopy;
 pub use open_database::OpenDatabase;
 pub use options::{Limits, Options, SMALL_BYTES_MAX};
 pub use owner::copier::{Copier, CopyResult};
-pub use owner::sync::{WAL_FILES, sync_files};
+pub use owner::sync::{WAL_FILES, sync_files, try_sync_together};
 pub use owner::{Admission, CheckpointMode, CheckpointReport, Growth, Owner, UsedPages};
 pub use read::branch_view::StatePages;
 pub use read::pinned_read::PinnedRead;

@@ -8,7 +8,7 @@
 //!
 //! A corrupt frame makes WAL recovery stop early. So after reopening, the caller must check that the synced position was reached.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
 use tidemark_host::{DiskFile, DiskPath, if_exists};
 use tidemark_protocol::Position;
@@ -57,25 +57,39 @@ pub fn sync_files(
     directories: &[DiskPath],
     names: &[&str],
 ) -> Result<(), EngineError> {
-    let is_synced = root
-        .disk()
-        .try_sync_file_system(handle)
-        .map_err(at("sync", root))?;
-    for directory in directories {
-        let files = Vec::from_iter(names.iter().map(|name| directory.join(name)));
-        for path in files.iter().chain((!is_synced).then_some(directory)) {
-            let synced = path.open().and_then(|file| match is_synced {
-                // Before Linux 5.8, only the file itself reports a failed write.
-                true => end_write_back(&file, 0..0).or_else(|error| {
-                    match error.kind() == ErrorKind::Unsupported {
-                        true => file.sync_all(),
-                        false => Err(error),
-                    }
-                }),
-                false => file.sync_all(),
-            });
-            if_exists(synced).map_err(at("sync", path))?;
+    let files_of = |directory: &DiskPath| Vec::from_iter(names.iter().map(|it| directory.join(it)));
+    let files = directories.iter().flat_map(files_of);
+    if !try_sync_together(root, handle, files).map_err(at("sync", root))? {
+        for directory in directories {
+            for path in files_of(directory).iter().chain([directory]) {
+                if_exists(path.open().and_then(|file| file.sync_all()))
+                    .map_err(at("sync", path))?;
+            }
         }
     }
     sync_directory(root)
+}
+
+/// Makes `files` and their names durable by syncing the file system of `root`. After `false` the caller must sync each file.
+///
+/// `handle` is a handle of `root` that was opened before the files were written. A newer one would miss a failed write.
+pub fn try_sync_together(
+    root: &DiskPath,
+    handle: &DiskFile,
+    files: impl IntoIterator<Item = DiskPath>,
+) -> io::Result<bool> {
+    if !root.disk().try_sync_file_system(handle)? {
+        return Ok(false);
+    }
+    for path in files {
+        // Before Linux 5.8, only the file itself reports a failed write.
+        if_exists(
+            path.open()
+                .and_then(|file| match end_write_back(&file, 0..0) {
+                    Err(error) if error.kind() == ErrorKind::Unsupported => file.sync_all(),
+                    ended => ended,
+                }),
+        )?;
+    }
+    Ok(true)
 }

@@ -193,7 +193,7 @@ impl Archive {
             Arc::clone(&shared),
             ends,
             config.retention,
-        );
+        )?;
         Ok(Arc::new(Self {
             data_directory: config.directory.clone(),
             root,

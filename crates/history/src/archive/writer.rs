@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidemark_archive::{Appender, ArchiveError, Ends};
-use tidemark_host::DiskPath;
+use tidemark_engine::try_sync_together;
 use tidemark_host::budget::{Holder, Reservation};
+use tidemark_host::{DiskFile, DiskPath};
 use tidemark_protocol::env::Clock;
 use tidemark_protocol::{CompactMap, Epoch, LocalId, Position, Seq, Transaction};
 
@@ -43,6 +44,8 @@ struct Tail {
 /// The writer of all histories. Its jobs run one at a time, in order, on the thread pool.
 pub(super) struct Writer {
     root: DiskPath,
+    /// Stays open, so that a sync of the file system reports every write that has failed.
+    root_handle: DiskFile,
     clock: Arc<dyn Clock>,
     shared: Arc<Shared>,
     tails: HashMap<LocalId, Tail, foldhash::fast::FixedState>,
@@ -64,8 +67,9 @@ impl Writer {
         shared: Arc<Shared>,
         ends: EndsFile,
         retention: Duration,
-    ) -> Self {
-        Self {
+    ) -> io::Result<Self> {
+        Ok(Self {
+            root_handle: root.open()?,
             root,
             clock,
             shared,
@@ -76,7 +80,7 @@ impl Writer {
             unsynced: HashSet::new(),
             complete_ms: ends.ends().complete_ms,
             ends,
-        }
+        })
     }
 
     /// Continues the history of a database at `end`.
@@ -343,10 +347,7 @@ impl Writer {
     fn sync_files(&self, unsynced: &HashSet<DiskPath>) -> Result<(), ArchiveError> {
         let failed = |path: &DiskPath, error| failed("sync", path, error);
         if unsynced.len() > FILE_SYNCS_MAX
-            && self
-                .root
-                .open()
-                .and_then(|root| self.root.disk().try_sync_file_system(&root))
+            && try_sync_together(&self.root, &self.root_handle, unsynced.iter().cloned())
                 .map_err(|error| failed(&self.root, error))?
         {
             unsynced
@@ -455,4 +456,61 @@ fn append(
     let before = tail.end.bytes();
     tail.end.append(&tail.waiting)?;
     Ok(tail.end.bytes() - before)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::path::Path;
+
+    use tidemark_host::{Disk, Mode, OpenFile, SystemDisk, TempDir};
+
+    use super::*;
+    use crate::archive::FOLDER;
+    use crate::test_voter::open_archive;
+
+    /// Like Linux, reports a failed write only to those handles of the history's folder that were open when it failed.
+    #[derive(Default)]
+    struct FailingDisk {
+        opened: Mutex<Vec<Arc<dyn OpenFile>>>,
+        failed: Mutex<Vec<Arc<dyn OpenFile>>>,
+    }
+
+    impl Disk for FailingDisk {
+        fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn OpenFile>> {
+            let file = SystemDisk.open(path, mode)?;
+            if path.ends_with(FOLDER) {
+                self.opened.lock().push(Arc::clone(&file));
+            }
+            Ok(file)
+        }
+
+        fn try_sync_file_system(&self, file: &DiskFile) -> io::Result<bool> {
+            let is_same =
+                |it: &Arc<dyn OpenFile>| std::ptr::eq(it.system_file(), file.system_file());
+            match self.failed.lock().iter().any(is_same) {
+                true => Err(io::Error::other("a write has failed")),
+                false => Ok(true),
+            }
+        }
+    }
+
+    /// Otherwise the history would count as synced, and the Raft log would be purged of transactions that it lacks.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sync_of_many_files_reports_a_write_that_failed_earlier() {
+        let (home, disk) = (TempDir::new().unwrap(), Arc::new(FailingDisk::default()));
+        let directory = DiskPath::new(disk.clone(), home.path().to_path_buf());
+        let archive = open_archive(&directory, None);
+        let is_synced = async || {
+            let synced = archive.on_writer(|writer| {
+                let files = (0..=FILE_SYNCS_MAX).map(|it| writer.root.join(it.to_string()));
+                writer.sync_files(&files.collect()).is_ok()
+            });
+            synced.await.unwrap()
+        };
+        assert!(is_synced().await);
+        *disk.failed.lock() = std::mem::take(&mut *disk.opened.lock());
+        assert!(!is_synced().await);
+    }
 }
