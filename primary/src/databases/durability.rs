@@ -6,18 +6,22 @@
 //! The log keeps every transaction after the last manifest. A manifest names only positions that were written before
 //! [`Databases::sync_listed`] began, and is saved after that has ended. So the files or the log have each transaction at all times.
 //!
+//! A database whose writer is in a long statement is listed too, if its WAL already has all that was committed.
+//!
 //! A crash loses the list. The replay of the log opens each database that was on it, and finds its files ahead of the manifest. Such a database
 //! gets a checkpoint, which writes its pages again: after a failed sync, the kernel may show frames that it will never write.
 
 use std::collections::HashSet;
 use std::io;
+use std::pin::pin;
 
 use tidemark_consensus::Manifest;
 use tidemark_engine::{EngineError, WAL_FILES, sync_files};
 use tidemark_host::DiskPath;
 use tidemark_protocol::{LocalId, Position, with_causes};
+use tokio::time::timeout;
 
-use super::Databases;
+use super::{Databases, WRITER_TIMEOUT};
 use crate::pipeline::ShortWal;
 
 /// Up to this many databases, checkpoints cost little, and each closed database is whole in its `main.db`.
@@ -29,14 +33,49 @@ impl Databases {
     pub(crate) async fn persist(&self, database: LocalId) -> Result<Option<Position>, EngineError> {
         let short_wal = self.short_wal(database);
         // Do not hold the handle across the await: that would keep the files from closing.
-        let persisted = {
+        let (persisted, committed) = {
             let slots = self.slots.read();
             match slots.handle(database) {
-                Some(handle) => handle.persist_with(short_wal),
+                Some(handle) => (handle.persist_with(short_wal), handle.newest()),
                 None => return Ok(slots.asleep(database).map(|it| it.durable)),
             }
         };
-        persisted.await.map(Some)
+        let mut persisted = pin!(persisted);
+        loop {
+            if let Ok(durable) = timeout(WRITER_TIMEOUT, &mut persisted).await {
+                return durable.map(Some);
+            }
+            let listed = self.list_without_writer(database, committed).await;
+            if listed.is_some() || self.is_gone(database) {
+                return Ok(listed);
+            }
+        }
+    }
+
+    /// Saves the request table of a database whose writer is busy, and lists it for [`Self::sync_listed`]. Returns the position that
+    /// this makes durable, or `None` if the files lack `committed`, which only the writer can add.
+    async fn list_without_writer(
+        &self,
+        database: LocalId,
+        committed: Option<Position>,
+    ) -> Option<Position> {
+        // The offline tools read the catalogue's files, so it always gets a checkpoint.
+        let handle = self
+            .peek(database)
+            .filter(|it| !it.is_at_rest() && !database.is_internal())?;
+        let written = (*handle.written.lock())?;
+        if handle.is_damaged()
+            || handle.is_closing()
+            || committed.is_some_and(|it| !written.reached(&it))
+        {
+            return None;
+        }
+        let directory = self.directory(database);
+        let saved = self.on_thread(move || handle.save_requests(&directory));
+        // Ignore a failure: the writer tries the same, and reports it.
+        saved.await.ok()?.ok()?;
+        self.context.unsynced.lock().insert(database);
+        Some(written)
     }
 
     /// Returns the open databases, and a check that all others are durable as `manifest` has them. The check visits every database, so

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tidemark_engine::{
     Database, Listeners, Options, genesis_position, is_marked_damaged, is_open, mark_damaged,
@@ -35,6 +36,7 @@ use tidemark_host::{DiskFile, DiskPath, on_thread, poll_until};
 use tidemark_protocol::{DatabaseId, Failure, LocalId, Position, Seq, with_causes};
 use tidemark_replication::read::export_permit;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use self::error::io_error;
 use self::table::{Asleep, DatabaseState, Table};
@@ -47,6 +49,8 @@ pub(crate) use self::table::Row;
 pub use self::error::DatabasesError;
 pub(crate) use self::install::fuzzing;
 
+/// How long a purge of the Raft log or a stop waits for a writer, which may be in a long statement, before it does without.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a replacement or a removal waits for readers, which have their own deadlines.
 const READERS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two checks whether a database's files are closed.
@@ -387,7 +391,7 @@ impl Databases {
     }
 
     /// Closes all databases. Waits until the last request has ended and deleted databases are removed. Returns false if
-    /// that takes longer than `limit`.
+    /// that takes longer than `limit`, or if a writer is still in a statement. Its files are then left as after a crash.
     pub(crate) async fn close(&self, limit: Duration) -> bool {
         self.closed.store(true, Ordering::Release);
         for open_lock in &self.open_lock {
@@ -395,12 +399,17 @@ impl Databases {
             drop(open_lock.lock().await);
         }
         let slots = std::mem::take(&mut *self.slots.write());
-        let open = Vec::from_iter(slots.handles().map(|it| self.directory(it.id())));
+        let handles = Vec::from_iter(slots.handles().cloned());
+        let drained = |handle: Arc<DatabaseHandle>| async move {
+            timeout(WRITER_TIMEOUT, handle.wait_drained()).await.ok()?;
+            Some(self.directory(handle.id()))
+        };
+        let open = join_all(handles.into_iter().map(drained)).await;
         drop(slots);
         let removed = poll_until(limit, || self.removing.lock().is_empty());
-        let closed = poll_until(limit, || !open.iter().any(is_open));
+        let closed = poll_until(limit, || !open.iter().flatten().any(is_open));
         let (closed, removed) = tokio::join!(closed, removed);
-        closed && removed
+        closed && removed && !open.contains(&None)
     }
 
     /// Runs file work on a SQL thread.

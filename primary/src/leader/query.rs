@@ -4,7 +4,7 @@
 //! 2. It checks that the request's bookmark, the last state that the client saw, is a state of this database.
 //! 3. Unless the statements are known to write, it confirms that it still leads, as strictly as the request asks for.
 //! 4. It runs the statements on a reader. If SQLite reports that they only read, the request is done.
-//! 5. Otherwise the writer runs them ([`crate::pipeline`]).
+//! 5. Otherwise the writer runs them ([`crate::pipeline`]). If they failed or are not allowed, it only looks up the request id.
 //! 6. The answer leaves through [`super::exit`]. A commit proves that this node leads. If the writer wrote nothing, a majority must
 //!    confirm that.
 
@@ -100,26 +100,44 @@ impl Leader<'_> {
             ..written.into_answer(&key, database)
         };
         let mut delivered = Delivered::default();
+        let (call, mut refusal) = (request.call, None);
+        let may_write = call.rights.has(Right::Write);
+        let is_described = request.shape.rows == RowShape::Descriptions;
         // Only the writer runs a script: a file of SQL, which may have its own BEGIN and COMMIT.
-        if request.rules != Rules::Script && !handle.known_writes.has_any(&request.statements) {
+        if request.rules != Rules::Script
+            && (is_described || !handle.known_writes.has_any(&request.statements))
+        {
             let met = self.confirm_read(&handle, &request, deadline).await;
             delivered = met.ok_or(LeaderError::NotLeading)?;
-            if let Some(read) = self.read(&handle, &mut request, deadline).await.transpose() {
-                let is_plain =
-                    || request.read == ReadContract::Primary && request.freshness == Freshness::Any;
-                let lease = (is_global && is_plain()).then_some(LeaseNote::GlobalRead);
-                return Ok(Pending::confirmed(
-                    read.map(|it| answer(it, delivered, lease)),
-                ));
+            match self.read(&handle, &mut request, deadline).await.transpose() {
+                None => {}
+                // A SQL error may come from retrying a committed write, such as `CREATE TABLE`.
+                Some(Err(failure))
+                    if failure.kind == FailureKind::Sql && call.request.is_some() && may_write =>
+                {
+                    refusal = Some(Box::new(failure));
+                }
+                Some(read) => {
+                    let is_plain = request.read == ReadContract::Primary
+                        && request.freshness == Freshness::Any;
+                    let lease = (is_global && is_plain).then_some(LeaseNote::GlobalRead);
+                    return Ok(Pending::confirmed(
+                        read.map(|it| answer(it, delivered, lease)),
+                    ));
+                }
             }
         }
-        // The writer would refuse this too, but while the request waited for its turn, it could end another client's transaction.
-        if request.call.request.is_none() && !request.call.rights.has(Right::Write) {
-            return Err(Failure::lacks(Right::Write).into());
+        if !may_write {
+            if call.request.is_none() {
+                return Err(Failure::lacks(Right::Write).into());
+            }
+            refusal = Some(Box::new(Failure::lacks(Right::Write)));
         }
-        self.check_not_written_before(&handle, request.call.request)
-            .await?;
-        let written = Box::pin(handle.write(request, after, self.term, deadline)).await;
+        self.check_not_written_before(&handle, call.request).await?;
+        let written = match refusal {
+            Some(failure) => Box::pin(handle.refuse(*failure, call, self.term, deadline)).await,
+            None => Box::pin(handle.write(request, after, self.term, deadline)).await,
+        };
         Ok(Pending::of_writer(database, written).map(|written| {
             if written.wrote || written.repeated {
                 delivered.staleness = None;
@@ -268,20 +286,13 @@ impl Leader<'_> {
         }
         let readers = self.context.readers(&self.context.served_by);
         let read = readers.run(handle.database(), request, deadline.expires.into_std());
-        let failure = match read.await.ok_or_else(shut_down)? {
-            Ok((rendered, position)) => return Ok(Some(WriteResult::of_read(rendered, position))),
+        match read.await.ok_or_else(shut_down)? {
+            Ok((rendered, position)) => Ok(Some(WriteResult::of_read(rendered, position))),
             Err(ReadError::NotReadOnly { .. }) => {
                 handle.known_writes.note(&request.statements);
-                return Ok(None);
+                Ok(None)
             }
-            Err(error) => read_failure(error, request.database, request.time_max()),
-        };
-        // A SQL error may come from retrying a committed write, such as `CREATE TABLE`. Let the writer check its request table.
-        let may_be_a_retry =
-            request.call.request.is_some() && request.call.rights.has(Right::Write);
-        match failure.kind == FailureKind::Sql && may_be_a_retry {
-            true => Ok(None),
-            false => Err(failure),
+            Err(error) => Err(read_failure(error, request.database, request.time_max())),
         }
     }
 }

@@ -64,7 +64,9 @@ impl Leader<'_> {
         let databases = Arc::clone(&self.databases);
         let on_disk = self.context.on_sql_thread(move || databases.on_disk());
         let on_disk = on_disk.await.map_err(PrimaryError::catalogue)??;
-        let handles = self.databases.all();
+        let mut handles = self.databases.all();
+        // A writer that lacks nothing may still be in a long statement of an earlier term, which must not delay the other databases.
+        handles.retain(|handle| !handle.is_caught_up());
         let drained = join_all(handles.iter().map(|handle| handle.wait_drained())).await;
         if drained.contains(&false) {
             return Err(PrimaryError::Files("a writer stopped".to_owned()));

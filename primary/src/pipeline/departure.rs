@@ -165,7 +165,7 @@ impl WriterHold {
             release: sender,
         };
         let job = move |writer: &mut Writer| writer.write_lock().hold_for_move(request);
-        handle.post(move |writer| writer.write_lock().when_free(job));
+        handle.post(move |writer| writer.write_lock().when_free(None, job));
         let hold = Box::new(Self {
             handle,
             term,
@@ -212,7 +212,7 @@ impl DatabaseHandle {
                 // Ignore a failed send: the caller may have timed out.
                 let job =
                     move |writer: &mut Writer| _ = done.send(writer.propose_and_check_settled());
-                self.post(move |writer| writer.write_lock().when_free(job));
+                self.post(move |writer| writer.write_lock().when_free(None, job));
                 match answer.await {
                     Ok(false) => sleep(CHECK_EVERY).await,
                     answer => return answer.is_ok(),

@@ -76,8 +76,12 @@ pub(crate) struct DatabaseHandle {
     pub(super) permits: Arc<Semaphore>,
     pacing_lock: Semaphore,
     pub(super) read_transactions: ReadTransactions,
-    /// The results of recent writes by request id, for deduplicating retries. Only the writer changes it.
+    /// The results of recent writes by request id, for deduplicating retries. Only the writer adds to it.
     requests: Arc<Mutex<RequestTable>>,
+    /// Held while the request table is saved, so that an older state never replaces a newer one.
+    saving_requests: Mutex<()>,
+    /// A position that the files have, and that a sync of the WAL makes durable. The request table has reached it too.
+    pub(crate) written: Mutex<Option<Position>>,
     undecided: InFlightIds,
     /// The ids of the last writes to deleted databases that had this one's name.
     pub(crate) earlier_writes: tokio::sync::OnceCell<EarlierWrites>,
@@ -133,6 +137,8 @@ impl DatabaseHandle {
                 permits: Arc::new(Semaphore::new(writes_max)),
                 read_transactions: ReadTransactions::default(),
                 requests,
+                saving_requests: Mutex::default(),
+                written: Mutex::default(),
                 pacing_lock: Semaphore::new(1),
                 earlier_writes: tokio::sync::OnceCell::new(),
                 known_writes: KnownWrites::default(),
@@ -337,6 +343,17 @@ impl DatabaseHandle {
             .ok()
     }
 
+    /// Makes the request table durable in the database's directory, without the writer. Blocks.
+    pub(crate) fn save_requests(&self, directory: &DiskPath) -> std::io::Result<()> {
+        let _saving = self.saving_requests.lock();
+        let unsaved = self.requests.lock().unsaved();
+        if let Some(table) = unsaved {
+            let saved = table.save(directory)?;
+            self.requests.lock().note_saved(saved);
+        }
+        Ok(())
+    }
+
     /// Returns the ids of the writes in flight, and the table of applied ones, without waiting for a busy writer. The stages are read
     /// in the order in which a request passes through them, so none is missed.
     pub(crate) fn last_requests(&self) -> (Vec<RequestId>, TableSnapshot) {
@@ -538,6 +555,7 @@ impl DatabaseHandle {
 fn between_writes(job: impl FnOnce(&mut Writer)) -> impl FnOnce(&mut Writer) {
     move |writer| {
         writer.propose_batch();
+        writer.note_written();
         job(writer);
         writer.write_lock().advance();
     }

@@ -8,7 +8,7 @@ use std::hash::BuildHasher;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tidemark_protocol::Statement;
-use tidemark_protocol::sql::begins_with_write;
+use tidemark_protocol::sql::{begins_with_write, only_reads};
 
 /// The most statements that one database remembers.
 const STATEMENTS_MAX: usize = 1024;
@@ -31,7 +31,12 @@ impl KnownWrites {
         let writing = statements
             .iter()
             .find(|it| statements.len() == 1 || begins_with_write(&it.sql));
-        let Some(statement) = writing else { return };
+        // A transaction with many savepoints sends even a SELECT to the writer. Other requests must not follow it there.
+        let Some(statement) =
+            writing.filter(|it| begins_with_write(&it.sql) || !only_reads(&it.sql))
+        else {
+            return;
+        };
         let mut known = self.0.lock();
         if known.len() >= STATEMENTS_MAX {
             known.clear();

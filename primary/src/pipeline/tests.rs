@@ -13,8 +13,8 @@ use tidemark_host::budget::{Holder, Sizes};
 use tidemark_host::{Deadline, DiskPath, TempDir, Threads};
 use tidemark_protocol::interactive::Mode;
 use tidemark_protocol::{
-    Admin, Bookmark, Execute, Executed, FailureKind, Moment, Operation, Position, ReadContract,
-    RequestId, Retry, Seq, Sql, Term, Transaction,
+    Admin, Bookmark, Execute, Executed, Failure, FailureKind, Moment, Operation, Position,
+    ReadContract, RequestId, Retry, Seq, Sql, Term, Transaction,
 };
 use tidemark_replication::After;
 use tokio::runtime::Runtime;
@@ -631,5 +631,122 @@ async fn the_last_places_for_requests_are_not_for_a_database_with_a_long_queue()
     for write in queued {
         write.await.unwrap();
     }
+    primary.stop().await;
+}
+
+/// Returns a request with an id.
+fn with_id(handle: &DatabaseHandle, sql: &str) -> Execute {
+    let mut request = request(handle.id(), sql);
+    request.call.request = Some(RequestId::from_bytes([9; 16]));
+    request
+}
+
+/// A client that is told of a failure may assume that its request had no effect, and has none later.
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_retry_gets_the_outcome_of_a_first_try_that_waits_for_the_lock() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    let deadline = Deadline::after(DEADLINE);
+    let step = StepRunner {
+        handle: &handle,
+        name: RequestId::from_bytes([7; 16]),
+        number: 0,
+        term,
+        deadline,
+        confirm: || async { Ok(true) },
+    };
+    step.begin(Mode::Write, Seq::ZERO).await.unwrap();
+    let insert = with_id(&handle, INSERT);
+    let (call, failure) = (insert.call, Failure::new(FailureKind::Sql, "on a reader"));
+    let mut first = Box::pin(handle.write(insert, Seq::ZERO, term, deadline));
+    assert!(first.as_mut().now_or_never().is_none());
+    let (retry, first, _) = tokio::join!(
+        biased;
+        handle.refuse(failure, call, term, deadline),
+        first,
+        step.roll_back(),
+    );
+    let (first, retry) = (first.unwrap(), retry.unwrap());
+    assert_eq!((retry.position, retry.repeated), (first.position, true));
+    drop(handle);
+    primary.stop().await;
+}
+
+/// One statement must not let the log of all databases fill the disk. Its database still keeps its rows and its request ids.
+#[tokio::test(flavor = "multi_thread")]
+async fn log_is_purged_and_the_voter_stops_while_a_writer_hangs() {
+    let (home, primary, handle, term) = start_with_database().await;
+    write(&handle, TABLE, term).await.unwrap();
+    let (id, insert) = (handle.id(), with_id(&handle, INSERT));
+    let last = handle.write(insert.clone(), Seq::ZERO, term, Deadline::after(DEADLINE));
+    let last = last.await.unwrap().position;
+    let hangs = hang(&handle).await;
+
+    let durable = primary.consensus.snapshot(DEADLINE).await.unwrap();
+    assert!(durable.is_some());
+    assert_eq!(primary.consensus.metrics().purged, durable);
+    let budget = &primary.context.environment.budget;
+    let files = primary.databases.directory(id);
+    let saved = RequestTable::open(&files, budget, id).unwrap();
+    assert_eq!(saved.newest(), Some(last));
+    drop(saved);
+    let stopped = tokio::time::timeout(DEADLINE, primary.stop()).await;
+    stopped.expect("the stop waited for the writer");
+
+    drop((hangs, handle, primary));
+    wait_until(|| (!tidemark_engine::is_open(&files)).then_some(())).await;
+    let primary = start(home.path()).await;
+    let Executed::Answer(answer) = primary.execute(sent(insert)).await.unwrap() else {
+        panic!("no answer");
+    };
+    assert!(answer.repeated);
+    let verified = primary.verify(id.uuid_if_first()).await.unwrap();
+    assert_eq!((verified.position, verified.intact), (last, true));
+    primary.stop().await;
+}
+
+/// Blocks the writer until the result is dropped. Returns once it is blocked.
+async fn hang(handle: &DatabaseHandle) -> std::sync::mpsc::Sender<()> {
+    let ((hangs, released), (begins, begun)) = (std::sync::mpsc::channel(), oneshot::channel());
+    handle.post(move |_| {
+        begins.send(()).unwrap();
+        released.recv().unwrap_err();
+    });
+    begun.await.unwrap();
+    hangs
+}
+
+/// Until a hanging writer has applied a committed transaction, only the log has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn log_keeps_what_a_hanging_writer_has_not_applied() {
+    let (twin, home) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let (transactions, positions) = three_transactions(twin.path()).await;
+    let primary = start(home.path()).await;
+    let handle = database(&primary).await;
+    let term = serving_after(&primary, Term(0)).await;
+    propose(&primary, term, &transactions[0]).await;
+    let hangs = hang(&handle).await;
+    propose(&primary, term, &transactions[1]).await;
+
+    let mut persisted = Box::pin(primary.databases.persist(handle.id()));
+    // This is longer than a purge waits before it tries to do without the writer.
+    let early = tokio::time::timeout(Duration::from_secs(6), &mut persisted).await;
+    assert!(early.is_err(), "{early:?}");
+    drop(hangs);
+    assert_eq!(persisted.await.unwrap(), Some(positions[2]));
+    drop(handle);
+    primary.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_serves_again_while_a_writer_hangs() {
+    let (_home, primary, handle, term) = start_with_database().await;
+    let quiet = database_in(&primary, "quiet", None).await;
+    write(&handle, TABLE, term).await.unwrap();
+    let hangs = hang(&handle).await;
+    depose(&primary.consensus, Term(term.0 + 1)).await;
+    let later = serving_after(&primary, term).await;
+    write(&quiet, TABLE, later).await.unwrap();
+    drop((hangs, handle, quiet));
     primary.stop().await;
 }

@@ -159,7 +159,7 @@ impl Writer {
             lock: LockState::default(),
             deleted: false,
             replaced: false,
-            checkpoints: Checkpoints::default(),
+            checkpoints: Checkpoints::new(database.position()),
             applies: ApplyCounter::default(),
             proposed,
             requests,
@@ -203,9 +203,18 @@ impl Writer {
         self.check();
     }
 
+    /// Fails a request that cannot run, unless it is a retry. Runs no statement, so a transaction may be open.
+    pub(super) fn refuse_unless_retry(&mut self, failure: Failure, write: PendingWrite) {
+        if let Some(write) = self.skip_if_retry(write) {
+            // After the end of the term, the log may have an earlier try that this writer does not know.
+            let failure = self.check_may_run(write.term).err().unwrap_or(failure);
+            self.refuse(failure, write.waiter, write.spans);
+        }
+    }
+
     /// Returns the write, or `None` if it is a retry, which gets the result of its earlier try instead. If a full request table
     /// may have dropped that result, the retry ends with an unknown outcome.
-    fn skip_if_retry(&mut self, write: PendingWrite) -> Option<PendingWrite> {
+    pub(super) fn skip_if_retry(&mut self, write: PendingWrite) -> Option<PendingWrite> {
         let Some(waiter) = self.deduplicate(write.request, write.waiter) else {
             write.spans.record_retry();
             return None;

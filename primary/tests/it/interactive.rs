@@ -10,13 +10,13 @@ use tidemark_protocol::interactive::{Action, EndReason, Mode, Run, Step, StepRes
 use tidemark_protocol::node::{Answer, Moment};
 use tidemark_protocol::render::{RowShape, ValueForm};
 use tidemark_protocol::{
-    DatabaseId, Failure, FailureKind, ReadContract, RequestId, Sql, Statement,
+    DatabaseId, Failure, FailureKind, ReadContract, RequestId, Right, Sql, Statement,
 };
 use tracing::instrument::WithSubscriber;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::calls::{Operations, call};
-use crate::harness::{create, request, rows, run, start};
+use crate::harness::{create, named, request, rows, run, start};
 use crate::voters::Cell;
 
 /// A transaction and how many steps it has had.
@@ -410,4 +410,34 @@ async fn retry_is_not_told_of_a_commit_that_no_majority_has() {
     assert!(!began.is_err_and(|failure| failure.message.contains("committed the transaction")));
     drop(leader);
     cell.kill_all();
+}
+
+/// A request that waits for the write lock ends an idle transaction. Each of these would wait longer than its deadline.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_that_write_nothing_do_not_wait_for_the_lock() {
+    let directory = TempDir::new().unwrap();
+    let (primary, database) = begun(directory.path()).await;
+    let hasty = |id, sql| {
+        let mut request = named(id, request(database, sql, &[]));
+        request.call.limit = Duration::from_secs(4);
+        request
+    };
+    let failure = async |request| run(&primary, request).await.unwrap_err().kind;
+    let insert = "INSERT INTO t VALUES (1)";
+    run(&primary, hasty(2, insert)).await.unwrap();
+    let mut open = Open::begun(1, &primary, database).await;
+    open.run("INSERT INTO t VALUES (2)").await;
+
+    assert_eq!(failure(hasty(3, "SELECT m FROM t")).await, FailureKind::Sql);
+    assert!(run(&primary, hasty(2, insert)).await.unwrap().repeated);
+    let mut forbidden = hasty(4, insert);
+    forbidden.call.rights = Right::Read.into();
+    assert_eq!(failure(forbidden).await, Failure::lacks(Right::Write).kind);
+    let mut described = hasty(5, insert);
+    described.shape = RowShape::Descriptions.into();
+    run(&primary, described).await.unwrap();
+
+    open.answered(Action::Commit).await;
+    assert_eq!(numbers(&primary, database).await, "1,2");
+    primary.stop().await;
 }

@@ -93,7 +93,19 @@ impl DatabaseHandle {
         let call = request.call;
         let execute =
             move |writer: &mut Writer, write| writer.execute(&request, after, deadline, write);
-        self.submit(Some(call), term, deadline, execute).await
+        self.submit(Some(call), term, deadline, Ok(execute)).await
+    }
+
+    /// Fails with `failure`, unless an earlier try of the request has written: then returns its result. Takes no write lock.
+    pub(crate) async fn refuse(
+        &self,
+        failure: Failure,
+        call: Call,
+        term: Term,
+        deadline: Deadline,
+    ) -> Result<WriteResult, Failure> {
+        let refused = Err::<fn(&mut Writer, PendingWrite), _>(failure);
+        self.submit(Some(call), term, deadline, refused).await
     }
 
     /// Runs a file of SQL as one transaction.
@@ -106,7 +118,7 @@ impl DatabaseHandle {
     ) -> Result<WriteResult, Failure> {
         let import =
             move |writer: &mut Writer, write| writer.import(&file, (call, tables), deadline, write);
-        self.submit(Some(call), term, deadline, import).await
+        self.submit(Some(call), term, deadline, Ok(import)).await
     }
 
     /// Restores a past state in one transaction. `answer` builds the response from the position before the restore.
@@ -122,7 +134,7 @@ impl DatabaseHandle {
         let past = past.into();
         let restore =
             move |writer: &mut Writer, write| writer.restore(&past, if_newest, answer, write);
-        self.submit(call, term, deadline, restore).await
+        self.submit(call, term, deadline, Ok(restore)).await
     }
 
     /// Finishes a revert, or fails with the reason why it could not be prepared. A retry gets its first answer in either case.
@@ -135,9 +147,11 @@ impl DatabaseHandle {
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
         let running = step_deadline(deadline);
-        let revert = move |writer: &mut Writer, write| {
-            writer.revert(prepared, decide, call.rights, running, write);
-        };
+        let revert = prepared.map(|revert| {
+            move |writer: &mut Writer, write| {
+                writer.revert(revert, decide, call.rights, running, write);
+            }
+        });
         let committed = at_most(deadline, 2 * DEADLINE_MAX);
         self.submit(Some(call), term, committed, revert).await
     }
@@ -150,16 +164,17 @@ impl DatabaseHandle {
         deadline: Deadline,
     ) -> Result<WriteResult, Failure> {
         let fill = move |writer: &mut Writer, write| writer.fill(&content, write);
-        self.submit(None, term, deadline, fill).await
+        self.submit(None, term, deadline, Ok(fill)).await
     }
 
     /// Queues a write and waits for its result. `call` has the request id and the age of a write that a client may retry.
+    /// If `run` is a failure, the writer only looks for an earlier try.
     async fn submit(
         &self,
         call: Option<Call>,
         term: Term,
         deadline: Deadline,
-        run: impl FnOnce(&mut Writer, PendingWrite) + Send + 'static,
+        run: Result<impl FnOnce(&mut Writer, PendingWrite) + Send + 'static, Failure>,
     ) -> Result<WriteResult, Failure> {
         let request = call.and_then(|it| it.request);
         let Deadline { expires, limit } = deadline;
@@ -190,15 +205,38 @@ impl DatabaseHandle {
         };
         let (gauge, queued) = (self.context.metrics.queue(), Instant::now());
         let job = move |writer: &mut Writer| {
-            drop(gauge);
-            if claim.begin() {
-                writer.context.metrics.stage(Stage::Queue, queued.elapsed());
-                write.spans.enter(Stage::Execute);
-                write.waiter._begun = request.map(|it| writer.undecided.add(it));
-                run(writer, write);
+            // To wait for the lock may end the transaction that holds it, so only a write that has yet to run does so.
+            // A refusal stays behind an earlier try that waits, which may still take effect.
+            let lock = &writer.lock;
+            let waits = !lock.is_free() && (run.is_ok() || lock.is_awaited_by(request));
+            if waits {
+                let Some(new) = writer.skip_if_retry(write) else {
+                    // The earlier try decides the outcome, so a timeout must not report that nothing happened.
+                    claim.begin();
+                    return;
+                };
+                write = new;
+            }
+            let job = move |writer: &mut Writer| {
+                drop(gauge);
+                if claim.begin() {
+                    writer.context.metrics.stage(Stage::Queue, queued.elapsed());
+                    write.spans.enter(Stage::Execute);
+                    match run {
+                        Ok(run) => {
+                            write.waiter._begun = request.map(|it| writer.undecided.add(it));
+                            writer.note_written();
+                            run(writer, write);
+                        }
+                        Err(failure) => writer.refuse_unless_retry(failure, write),
+                    }
+                }
+            };
+            match waits {
+                true => writer.write_lock().when_free(request, job),
+                false => job(writer),
             }
         };
-        let job = move |writer: &mut Writer| writer.write_lock().when_free(job);
         match self.strand.try_post(job) {
             Ok(()) => {}
             Err(PostError::Full { .. }) => return Err(overloaded()),

@@ -45,8 +45,8 @@ const JOBS_IN_ROW_MAX: usize = 32;
 /// How many reasons for ended transactions are kept, to report at their clients' next request.
 const ENDED_MAX: usize = 256;
 
-/// A job that waits for the lock.
-type Job = Box<dyn FnOnce(&mut Writer) + Send>;
+/// A job that waits for the lock, with its request id.
+type Job = (Option<RequestId>, Box<dyn FnOnce(&mut Writer) + Send>);
 
 /// What a transaction has done before it takes the lock.
 #[derive(Debug, Default)]
@@ -139,8 +139,14 @@ pub(crate) struct LockState {
 }
 
 impl LockState {
-    fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         matches!(self.holder, Holder::None) && !self.has_waiters()
+    }
+
+    /// Whether a write with this request id waits for the lock.
+    pub(crate) fn is_awaited_by(&self, request: Option<RequestId>) -> bool {
+        let mut waiting = self.due.iter().chain(&self.writes);
+        request.is_some() && waiting.any(|(id, _)| *id == request)
     }
 
     fn has_waiters(&self) -> bool {
@@ -162,11 +168,15 @@ pub(crate) struct WriteLock<'w> {
 
 impl WriteLock<'_> {
     /// Runs a job now, or queues it if the lock is held or other jobs wait for it.
-    pub(crate) fn when_free(&mut self, job: impl FnOnce(&mut Writer) + Send + 'static) {
+    pub(crate) fn when_free(
+        &mut self,
+        request: Option<RequestId>,
+        job: impl FnOnce(&mut Writer) + Send + 'static,
+    ) {
         if self.writer.lock.is_free() {
             job(self.writer);
         } else {
-            self.writer.lock.writes.push_back(Box::new(job));
+            self.writer.lock.writes.push_back((request, Box::new(job)));
         }
     }
 
@@ -224,11 +234,11 @@ impl WriteLock<'_> {
                     }
                 }
             }
-            if let Some(write) = self.writer.lock.due.pop_front() {
+            if let Some((_, write)) = self.writer.lock.due.pop_front() {
                 write(self.writer);
             } else if let Some(begin) = self.writer.lock.begins.pop_front() {
                 self.writer.lock.holder = Holder::Next(begin);
-            } else if let Some(write) = self.writer.lock.writes.pop_front() {
+            } else if let Some((_, write)) = self.writer.lock.writes.pop_front() {
                 write(self.writer);
             } else {
                 return;

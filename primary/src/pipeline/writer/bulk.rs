@@ -63,14 +63,13 @@ impl Writer {
     /// Finishes a revert. `decide` returns the answer with which it commits, or `None` for a preview.
     pub(crate) fn revert(
         &mut self,
-        prepared: Result<Revert, Failure>,
+        revert: Revert,
         decide: impl Fn(&Report) -> Result<Option<Vec<u8>>, Failure>,
         rights: Rights,
         deadline: Deadline,
         write: PendingWrite,
     ) {
         self.execute_bulk(write, deadline.limit, |writer, stamp| {
-            let revert = prepared.map_err(ExecuteError::Refused)?;
             let tail = writer.transactions_after(revert.position())?;
             let control = Control::until(deadline.expires.into_std());
             let transaction =

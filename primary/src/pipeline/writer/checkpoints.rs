@@ -13,12 +13,16 @@
 //! A reader's snapshot keeps later frames out of the database file. For a purge, step 4 then syncs the WAL instead. So a slow export
 //! makes its own database's WAL grow, and not the Raft log.
 //!
-//! A node with many databases skips steps 2 to 4 for short WALs, and syncs them together (`databases/durability.rs`).
+//! A node with many databases skips steps 2 to 4 for short WALs, and syncs them together (`databases/durability.rs`). So does a
+//! purge for a database whose writer is in a long statement.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
-use tidemark_engine::{CheckpointMode, CheckpointReport, CopyResult, EngineError};
+use tidemark_engine::{
+    CheckpointMode, CheckpointReport, CopyResult, EngineError, genesis_position,
+};
 use tidemark_protocol::Position;
 use tokio::sync::oneshot;
 
@@ -52,8 +56,19 @@ pub(super) struct Checkpoints {
     saving: VecDeque<(PersistReply, ShortWal)>,
     /// The last position that was made durable, or listed for a later sync.
     listed_at: Option<Position>,
+    /// Whether the database was empty when it was opened, so that no earlier process has left frames.
+    was_empty: bool,
     /// Callers that wait for the checkpoint to finish, each with the position up to which the request table is durable.
     reply_to: Vec<(PersistReply, Position)>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(opened_at: Option<Position>) -> Self {
+        Self {
+            was_empty: opened_at == Some(genesis_position()),
+            ..Self::default()
+        }
+    }
 }
 
 impl Writer {
@@ -86,24 +101,16 @@ impl Writer {
     fn save_requests(&mut self) {
         fail::fail_point!("primary::before_requests");
         let at = self.owner.position().unwrap_or(self.owner.durable());
-        let table = self
-            .requests
-            .lock()
-            .unsaved()
-            .filter(|_| !self.replaced && !self.deleted);
-        let Some(table) = table else {
+        if self.replaced || self.deleted || self.requests.lock().unsaved().is_none() {
             return self.on_requests_saved(Ok(at));
-        };
+        }
         let Some(handle) = self.handle.upgrade() else {
             return self.checkpoints.saving.clear();
         };
-        let directory = self.directory.clone();
+        let (saving, directory) = (Arc::clone(&handle), self.directory.clone());
         handle.run_in_background(
-            move || table.save(&directory),
-            move |writer, saved| {
-                let saved = saved.map(|saved| writer.requests.lock().note_saved(saved));
-                writer.on_requests_saved(saved.map(|()| at));
-            },
+            move || saving.save_requests(&directory),
+            move |writer, saved| writer.on_requests_saved(saved.map(|()| at)),
         );
     }
 
@@ -141,24 +148,41 @@ impl Writer {
 
     /// Lists the database for a later sync, if its files have the applied state and a short WAL. Returns whether they do.
     fn list_if_short(&mut self) -> bool {
-        let opened_at = || self.handle.upgrade()?.opened_as_expected.get().copied();
-        // Frames that an earlier process left unsynced need a checkpoint.
-        let Some(listed_at) = self.checkpoints.listed_at.or_else(opened_at) else {
+        let Some(listed_at) = self.listed_at() else {
             return false;
         };
         self.write_dirty_pages();
-        let position = self.owner.position();
-        let is_intact = position.is_some()
-            && self.owner.failure().is_none()
-            && self.database.damage().is_none();
-        let is_written = !self.replaced && !self.deleted && !self.database.has_dirty_pages();
+        let position = self.written();
         let is_short =
-            is_intact && is_written && (1..=SHORT_FRAMES_MAX).contains(&self.owner.wal_frames());
+            position.is_some() && (1..=SHORT_FRAMES_MAX).contains(&self.owner.wal_frames());
         if is_short && position != Some(listed_at) {
             self.checkpoints.listed_at = position;
             self.context.unsynced.lock().insert(self.database.id());
         }
         is_short
+    }
+
+    /// Returns `None` if an earlier process may have left frames unsynced. Those need a checkpoint.
+    fn listed_at(&self) -> Option<Position> {
+        let opened_at = || self.handle.upgrade()?.opened_as_expected.get().copied();
+        self.checkpoints.listed_at.or_else(opened_at)
+    }
+
+    /// Returns the applied position if the files have it, synced or not.
+    fn written(&self) -> Option<Position> {
+        let is_intact = self.owner.failure().is_none() && self.database.damage().is_none();
+        let is_written = !self.replaced && !self.deleted && !self.database.has_dirty_pages();
+        self.owner.position().filter(|_| is_intact && is_written)
+    }
+
+    /// Tells the handle which position a sync of the WAL would make durable. Runs before each job, because that may take long.
+    pub(crate) fn note_written(&self) {
+        if (self.checkpoints.was_empty || self.listed_at().is_some())
+            && let Some(position) = self.written()
+            && let Some(handle) = self.handle.upgrade()
+        {
+            *handle.written.lock() = Some(position);
+        }
     }
 
     /// Copies WAL frames in the background (step 2), or finishes on the writer (step 4) if that would not pay off.
