@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -77,12 +78,9 @@ impl Source for VoterSource {
     }
 
     fn may_grant_leases(&self) -> bool {
-        let members = self.consensus.members().members;
-        let honours = self.tracker.honours_leases.lock();
-        let mut others = members
-            .iter()
-            .filter(|it| it.node != self.tracker.config.node);
-        others.all(|it| honours.get(&it.incarnation) == Some(&true))
+        // The release that corrected the results of functions also brought read leases.
+        let engine = &self.tracker.config.databases.engine;
+        !engine.has_older_writers.load(Ordering::Relaxed)
     }
 
     fn position_if_global(&self, database: LocalId, term: Term) -> Option<Position> {

@@ -1,6 +1,5 @@
 //! The handle on this node's consensus, and the state that its clones share. Most methods are in other files, by topic.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -32,7 +31,7 @@ use crate::state_machine::adapter::{MachineAdapter, PersistProgress};
 use crate::state_machine::snapshot_receiver::SnapshotReceiver;
 use crate::transfer_pause::ProposalHold;
 use crate::types::Cell;
-use crate::{Disk, Fence, Leadership, Transport, WaitError};
+use crate::{Disk, Fence, Leadership, WaitError};
 
 /// This node's part in the cell's Raft group. Clones share it.
 #[derive(Clone, derive_more::Debug)]
@@ -69,7 +68,6 @@ pub(crate) struct Inner {
     pub(crate) space: SpaceGuard,
     /// The runtime on which consensus was started, and which runs all its tasks.
     pub(crate) runtime: Handle,
-    pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fence: Fence,
     pub(crate) budget: Arc<Budget>,
     pub(crate) unflushed_bytes_max: u64,
@@ -81,8 +79,6 @@ pub(crate) struct Inner {
     /// Held while a command's chunks are interleaved with other entries. Only one command may do so at a time.
     pub(crate) interleaving: Mutex<()>,
     pub(crate) own_command: OwnCommand,
-    /// The payload kinds that each member is known to support.
-    pub(crate) supported_kinds: parking_lot::Mutex<HashSet<(Incarnation, u8)>>,
     /// The number of the last chunked command.
     pub(crate) last_number: AtomicU64,
     pub(crate) rounds: Arc<Rounds>,

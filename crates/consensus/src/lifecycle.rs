@@ -32,7 +32,6 @@ use crate::membership::change::finish_changes;
 use crate::proposal::rounds::{Rounds, Submitter};
 use crate::resignation::{Resignations, watch_majority};
 use crate::rpc::candidacy_delay::CandidacyDelay;
-use crate::rpc::capabilities::enable_deltas;
 use crate::rpc::late_commit::LastSession;
 use crate::rpc::network::Network;
 use crate::state_machine::adapter::{MachineAdapter, PersistProgress, Signals};
@@ -106,7 +105,7 @@ impl Consensus {
         let network = Network {
             lease: Arc::clone(&read_lease),
             candidacy: Arc::new(CandidacyDelay::new(config.election_max)),
-            transport: Arc::clone(&transport),
+            transport,
             purge_mark: purge_mark.clone(),
             sent_bytes: sent_bytes.clone(),
         };
@@ -166,7 +165,6 @@ impl Consensus {
                 disk,
                 space: SpaceGuard::new(config.directory.clone()),
                 runtime: Handle::current(),
-                transport,
                 fence,
                 budget: Arc::clone(&config.budget),
                 unflushed_bytes_max: (config.budget.proposal_bytes.size() as u64).saturating_mul(2),
@@ -178,7 +176,6 @@ impl Consensus {
                 interleave_from: config.interleave_from,
                 interleaving: Mutex::default(),
                 own_command,
-                supported_kinds: parking_lot::Mutex::default(),
                 last_number: AtomicU64::new(0),
                 rounds: Arc::clone(&rounds),
                 failure,
@@ -205,8 +202,16 @@ impl Consensus {
             return Err(error);
         }
         let inner = &*consensus.inner;
-        let (log, transport) = (inner.log.clone(), Arc::clone(&inner.transport));
-        let enabling = enable_deltas(inner.node, log, transport, inner.server.clone());
+        let (node, log, mut server) = (inner.node, inner.log.clone(), inner.server.clone());
+        let enabling = async move {
+            // The log of a node that is no member yet stays as it is.
+            let joined =
+                server.wait_until(|now| now.membership_config.nodes().any(|(id, _)| *id == node.0));
+            if joined.await.is_ok() && !log.has_deltas() {
+                // An error needs no handling here: the log records it as fatal.
+                let _ = log.enable_deltas();
+            }
+        };
         let stopping = inner.stopping.clone();
         failure.spawn(tasks, "upgrade the log", async move {
             stopping.run_until_cancelled(enabling).await;

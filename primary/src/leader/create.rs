@@ -409,7 +409,7 @@ impl<'a> Leader<'a> {
         };
         let bytes = logged_bytes(pages as usize);
         let is_large = self.consensus.is_interleaved(bytes);
-        if is_large && new.content.is_none() && self.consensus.all_support_copies().await {
+        if is_large && new.content.is_none() {
             let room = &self.context.disk_room;
             room.check_copy(&self.consensus, bytes as u64)?;
             let creation = self.register_copy(new).await?;

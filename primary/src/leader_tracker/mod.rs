@@ -2,13 +2,12 @@
 
 mod quorum_contact;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidemark_cells::ReplacementCheck;
 use tidemark_consensus::{Consensus, LeaderInfo};
-use tidemark_protocol::{Failure, Incarnation, NodeId, Term, Why};
+use tidemark_protocol::{Failure, NodeId, Term, Why};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -32,8 +31,6 @@ pub(crate) struct LeaderTracker {
     pub(crate) check: Arc<ReplacementCheck>,
     /// The leader, if its heartbeats arrive although this node's link to it is broken.
     pub(crate) unreachable: parking_lot::Mutex<Option<NodeId>>,
-    /// Whether each other member honours read leases, according to its last answer to a probe.
-    pub(crate) honours_leases: parking_lot::Mutex<BTreeMap<Incarnation, bool>>,
     stop: CancellationToken,
 }
 
@@ -50,7 +47,6 @@ impl LeaderTracker {
             contact: QuorumContact::new(),
             check: Arc::default(),
             unreachable: parking_lot::Mutex::default(),
-            honours_leases: parking_lot::Mutex::default(),
             stop,
         })
     }

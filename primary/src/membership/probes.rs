@@ -85,10 +85,6 @@ impl Membership {
             .note_answer(member.node, its_links.unwrap_or_default());
         let answer = answer?;
         note_room(answer.room);
-        let honours = &self.tracker.honours_leases;
-        honours
-            .lock()
-            .insert(answer.incarnation, answer.supports(Feature::ReadLeases));
         let location = answer.location.as_ref();
         let region = location.map(|location| location.region.clone());
         let mut all = self.probed.lock();

@@ -83,8 +83,6 @@ impl Primary {
             sleep(LAG_MAX).await;
             if committed.is_some() && self.consensus.metrics().applied >= committed {
                 self.caught_up.store(true, Ordering::Relaxed);
-                // Query and cache now whether all members can copy branches locally, because a member may be down when that is needed.
-                self.consensus.all_support_copies().await;
                 return;
             }
         }

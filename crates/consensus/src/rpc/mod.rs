@@ -8,7 +8,6 @@
 pub(crate) mod append_pipeline;
 mod append_socket;
 pub(crate) mod candidacy_delay;
-pub(crate) mod capabilities;
 mod handler;
 pub(crate) mod http_transport;
 pub(crate) mod late_commit;

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use super::harness::*;
 use crate::delta::Decoder;
 use crate::delta::Encoder;
-use crate::rpc::message::{Request, Response};
+use crate::rpc::message::Request;
 use crate::transport::IN_FLIGHT_COUNT_MAX;
 use crate::*;
 
@@ -33,8 +33,6 @@ pub(super) struct NetworkState {
     pub(super) hold_answers: watch::Sender<bool>,
     /// Appends with entries that have arrived.
     pub(super) appends: AtomicU64,
-    /// Voters that report no support for deltas, and how often each has reported it.
-    pub(super) old: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 /// One voter's transport on the test network.
@@ -162,12 +160,6 @@ impl Transport for TestTransport {
             let voter = network.reach(from, node).ok_or_else(lost)?;
             if voter.incarnation() != member.incarnation {
                 return Err(lost());
-            }
-            if let Some(asked) = network.0.old.lock().get_mut(&node)
-                && let Ok(Request::Capabilities) = Request::decode(&request)
-            {
-                *asked += 1;
-                return Ok(Response::Capabilities { kind: 18 }.encode().unwrap());
             }
             let answer = voter
                 .handle_message(&request)
