@@ -332,9 +332,9 @@ impl<'r> Stream<'r> {
         if self.state.open.is_some() || self.is_aborted() || statements_done(self).is_some() {
             return self.run_separately(sql).await;
         }
-        // Only the writer runs a script, so that needs the right to write even if it only reads.
+        // Only the writer runs a script, so that needs the right to write and the write lock even if it only reads.
         let writes = || statements(sql).any(|it| begins_with_write(&sql[it.start..it.end]));
-        if !(self.caller.may_write(self.database) || writes()) {
+        if only_reads(sql) || !(self.caller.may_write(self.database) || writes()) {
             return self.run_separately(sql).await;
         }
         let mut open = false;

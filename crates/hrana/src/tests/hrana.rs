@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tidemark_protocol::failure_texts::committed_by_earlier_try;
 use tidemark_protocol::interactive::{Action, EndReason, StepResult};
-use tidemark_protocol::{Failure, FailureKind, ReadContract};
+use tidemark_protocol::{Failure, FailureKind, ReadContract, Rules};
 use tidemark_test_gateway::double::{Reply, answer, bookmark};
 
 use crate::tests::Server;
@@ -109,6 +109,20 @@ async fn a_program_is_one_request_to_the_node_and_other_steps_are_one_each() {
         let settings = ran.connection.expect("a stream has one").settings;
         assert_eq!(settings.get("foreign_keys"), Some(&0));
     }
+}
+
+/// A script waits for the write lock, and may so end another client's transaction.
+#[tokio::test]
+async fn a_sequence_that_only_reads_is_no_script() {
+    let server = Server::leading().await;
+    server
+        .node
+        .script([Reply::Answer(results(1)), Reply::Answer(results(1))]);
+    let sequence = json!([{ "type": "sequence", "sql": "SELECT 1; SELECT 2" }]);
+    let answer = pipeline(&server, "", &sequence).await;
+    assert_eq!(answer["results"][0]["type"], "ok");
+    let rules = Vec::from_iter(server.node.executed().iter().map(|ran| ran.rules));
+    assert_eq!(rules, [Rules::Request; 2]);
 }
 
 /// A commit with an unknown outcome is not reported as a rollback, and nothing is run again.
