@@ -108,7 +108,7 @@ impl Membership {
         let mut round_trips = self.round_trips();
         round_trips.retain(|trip| trip.from == self.config.node);
         CellLocation {
-            region: self.config.region.clone(),
+            region: self.config.declared_region(),
             lead_in: self.config.lead_in.clone(),
             round_trips,
             recorded: recorded.unwrap_or_default(),
@@ -127,11 +127,12 @@ impl Membership {
     pub(crate) fn region_of_leader(&self) -> Option<Region> {
         let leader = self.consensus.leadership().borrow().leader.as_ref()?.node;
         self.named_region(leader)
+            .filter(|it| *it != Region::unknown())
     }
 
     fn named_region(&self, node: NodeId) -> Option<Region> {
         if node == self.config.node {
-            return Some(self.config.region.clone());
+            return Some(self.config.declared_region());
         }
         self.probed.lock().get(&node)?.region.clone()
     }

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use tidemark_tests::{Api, LaggingCluster, Reply, wait};
+use tidemark_tests::{Api, LaggingCluster, Node, Reply, wait};
 
 use crate::node_program;
 
@@ -18,6 +18,33 @@ async fn replicas_of(api: &Api, database: &str) -> Value {
     let reply = api.get(&path).await.expect("the node answers");
     assert_eq!(reply.status, 200, "{}", reply.text);
     reply.json["result"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_without_a_region_keeps_the_databases_of_a_jurisdiction_and_takes_no_more() {
+    let home = tempfile::tempdir().expect("a directory");
+    let directory = home.path().join("voter");
+    let mut node = Node::new("voter", node_program().as_ref(), &directory, Vec::new());
+    for (line, name, status) in [
+        ("primary", "first", 400),
+        ("primary --region ENAM", "kept", 200),
+        ("primary", "last", 400),
+    ] {
+        node.set_arguments(line.split(' ').map(str::to_owned).collect());
+        node.start();
+        node.ready().await;
+        let api = node.api();
+        let bound = create(&api, json!({ "name": name, "jurisdiction": "us" })).await;
+        assert_eq!(bound.status, status, "{line}: {}", bound.text);
+        assert_eq!(bound.text.contains("region unknown"), status == 400);
+        let free = create(&api, json!({ "name": format!("free-{name}") })).await;
+        assert_eq!(free.status, 200, "{line}: {}", free.text);
+        if name != "first" {
+            let sql = format!("CREATE TABLE of_{name} (v)");
+            api.query("kept", &sql).ok().await;
+        }
+        node.stop().await;
+    }
 }
 
 /// The cell is in ENAM, the replicas are elsewhere.
