@@ -70,6 +70,8 @@ pub(crate) struct PendingWrite {
     pub(super) request: Option<RequestId>,
     /// The age of the request, if an earlier try may have run.
     pub(super) retry: Option<Retry>,
+    /// The client gets no answer that was stored before this time, in milliseconds since 1970.
+    pub(super) since_ms: u64,
     /// The term in which the leader admitted the write.
     pub(super) term: Term,
     pub(super) waiter: Waiter,
@@ -215,7 +217,7 @@ impl Writer {
     /// Returns the write, or `None` if it is a retry, which gets the result of its earlier try instead. If a full request table
     /// may have dropped that result, the retry ends with an unknown outcome.
     pub(super) fn skip_if_retry(&mut self, write: PendingWrite) -> Option<PendingWrite> {
-        let Some(waiter) = self.deduplicate(write.request, write.waiter) else {
+        let Some(waiter) = self.deduplicate(write.request, write.since_ms, write.waiter) else {
             write.spans.record_retry();
             return None;
         };
@@ -296,6 +298,7 @@ impl Writer {
     pub(super) fn deduplicate(
         &mut self,
         request: Option<RequestId>,
+        since_ms: u64,
         waiter: Waiter,
     ) -> Option<Waiter> {
         let Some(request) = request.filter(|_| !sabotage::skips_dedup()) else {
@@ -313,6 +316,10 @@ impl Writer {
         let first = first.or_else(|| in_flight.as_ref()?.request);
         if first.is_some_and(|first| first.is_reused_by(request)) {
             waiter.send(Err(request_id_reused()));
+        } else if committed.as_ref().is_some_and(|it| it.1.at_ms < since_ms) {
+            let text = "An earlier try of this request has committed, so do not run it again. The \
+                        token was made after that, and may not see the answer";
+            waiter.send(Err(Failure::new(FailureKind::Forbidden, text)));
         } else if let Some((_, outcome)) = committed {
             let results = outcome.answer.unwrap_or(EMPTY_RESULTS);
             waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));

@@ -146,6 +146,34 @@ async fn new_token_sees_the_states_since_it_was_made_at_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_token_gets_no_stored_answer_of_an_earlier_request_and_runs_none_again() {
+    let site = Site::start().await;
+    site.run("CREATE TABLE t (v); INSERT INTO t VALUES ('secret')")
+        .await;
+    let pop = async |token: &str, request: &str| {
+        let sql = "DELETE FROM t WHERE rowid = (SELECT min(rowid) FROM t) RETURNING v";
+        let query = site.leader(token).query("shop", sql);
+        let sent = query.header("tidemark-request-id", request).send().await;
+        sent.expect("an answer")
+    };
+    let [earlier, later] = [(); 2].map(|()| uuid::Uuid::new_v4().to_string());
+    assert!(pop(ROOT, &earlier).await.text.contains("secret"));
+    site.run("INSERT INTO t VALUES ('kept'), ('last')").await;
+    let historian = site.token(ROOT, "?history=true").await;
+    let token = site.token(ROOT, "").await;
+
+    let withheld = pop(&token, &earlier).await;
+    assert_eq!(withheld.status, 403, "{}", withheld.text);
+    assert!(withheld.text.contains("has committed") && !withheld.text.contains("secret"));
+    assert!(pop(&historian, &earlier).await.text.contains("secret"));
+    // Neither retry has deleted a row, and the token gets the stored answer of its own request.
+    for _ in 0..2 {
+        let own = pop(&token, &later).await;
+        assert!(own.text.contains("kept"), "{}", own.text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_token_is_minted_from_rights_that_are_empty_or_misplaced() {
     let site = Site::start().await;
     for body in [
@@ -153,10 +181,19 @@ async fn no_token_is_minted_from_rights_that_are_empty_or_misplaced() {
         r#"{"fine_grained_permissions":null}"#,
         r#"{"permissions":[{"t":["t"],"a":["data_read"]}]}"#,
         r#"{"permissions":{"data_read":["t"]}}"#,
+        r#"{"authorization":"read-only"}"#,
+        r#"{"authorization":""}"#,
+        r#"{"expiration":null}"#,
+        r#"{"history":false}"#,
     ] {
         assert_eq!(site.mint(ROOT, "", body).await.status, 400, "{body}");
     }
-    assert_eq!(site.mint(ROOT, "?authorization=", "").await.status, 400);
+    for parameters in [
+        "?authorization=",
+        "?authorization=full-access&authorization=read-only",
+    ] {
+        assert_eq!(site.mint(ROOT, parameters, "").await.status, 400);
+    }
     let of_turso = r#"{"permissions":{"read_attach":{"databases":[]}}}"#;
     assert_eq!(site.mint(ROOT, "", of_turso).await.status, 200);
 }

@@ -92,7 +92,7 @@ pub struct CommittedRequest {
     /// The `result` array that the client got, if it was small and recent enough to keep.
     pub answer: Option<Bytes>,
     /// The timestamp of the record, by the clock of the leader that made it.
-    at_ms: u64,
+    pub at_ms: u64,
 }
 
 impl CommittedRequest {

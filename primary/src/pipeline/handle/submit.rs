@@ -195,6 +195,7 @@ impl DatabaseHandle {
         let mut write = PendingWrite {
             request,
             retry: call.and_then(|it| it.retry),
+            since_ms: call.map_or(0, |it| it.since_ms),
             term,
             waiter: Waiter {
                 answer,

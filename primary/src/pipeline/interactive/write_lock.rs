@@ -379,6 +379,7 @@ impl WriteLock<'_> {
         let write = PendingWrite {
             request: Some(name),
             retry: None,
+            since_ms: 0,
             term,
             waiter: Waiter {
                 answer,
@@ -403,7 +404,7 @@ impl WriteLock<'_> {
             _permit: None,
             _begun: None,
         };
-        self.writer.deduplicate(name, waiter).is_none()
+        self.writer.deduplicate(name, 0, waiter).is_none()
     }
 
     /// Rolls back the transaction with the id `name` if it holds the lock. Otherwise returns how it ended.
