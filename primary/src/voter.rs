@@ -20,7 +20,7 @@ mod routes;
 mod tasks;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -324,6 +324,7 @@ impl Primary {
             self.retire().await;
             self.tracker.serving.send_replace(None);
             self.stop.cancel();
+            self.context.is_stopping.store(true, Ordering::Relaxed);
             self.context.open.end_all();
             confirm_last_date(&self.history).await;
             if let Err(error) = self.consensus.snapshot(STOP_DEADLINE).await {
@@ -348,7 +349,27 @@ mod tests {
     use tidemark_host::TempDir;
 
     use super::*;
-    use crate::testing::start;
+    use crate::testing::{DEADLINE, start, start_with_database, write};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deletion_ends_a_write_before_its_deadline() {
+        let (_directory, primary, handle, term) = start_with_database().await;
+        let endless = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT count(*) FROM c";
+        let (held, begun) = (handle.hold_writer().await, std::time::Instant::now());
+        // The writer gets the news only after the write, so that begins to run.
+        let delete = async {
+            handle.wait_queued(1).await;
+            handle.mark_deleted();
+            drop(held);
+        };
+        let (written, ()) = tokio::join!(write(&handle, endless, term), delete);
+        assert!(
+            written.is_err() && begun.elapsed() < DEADLINE,
+            "{written:?}"
+        );
+        drop(handle);
+        primary.stop().await;
+    }
 
     /// Without its tasks a voter would look healthy while its log grows or its catalogue goes stale.
     #[tokio::test(flavor = "multi_thread")]

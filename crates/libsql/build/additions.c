@@ -18,10 +18,9 @@ int tidemark_add_function(const char *zName, int nArg, int flags, void *pUserDat
   return SQLITE_OK;
 }
 
-int tidemark_is_interrupted(sqlite3_context *pCtx){
-  sqlite3 *db = sqlite3_context_db_handle(pCtx);
-  return db->xProgress!=0 && db->xProgress(db->pProgressArg)!=0;
-}
+int tidemark_spend(u32 nUnits){ return tidemarkSpend(nUnits); }
+
+void *tidemark_progress_context(sqlite3_context *pCtx){ return sqlite3_context_db_handle(pCtx)->pProgressArg; }
 
 int tidemark_hide_foreign_keys(sqlite3 *db, int hides){
   int wereOn = (db->flags & SQLITE_ForeignKeys)!=0;

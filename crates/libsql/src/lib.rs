@@ -35,8 +35,12 @@ unsafe extern "C" {
         finish: Option<unsafe extern "C" fn(*mut sqlite3_context)>,
     ) -> std::ffi::c_int;
 
-    /// Calls the connection's progress handler from within a SQL function. Returns 1 if the statement must stop.
-    pub fn tidemark_is_interrupted(context: *mut sqlite3_context) -> std::ffi::c_int;
+    /// Counts work of the statement that runs on this thread, and calls its progress handler if that is due. Returns 1 if the
+    /// statement must stop. `patches/interrupts.patch` describes the units.
+    pub safe fn tidemark_spend(units: u32) -> std::ffi::c_int;
+
+    /// Returns the argument of the progress handler of the connection on which a SQL function runs.
+    pub fn tidemark_progress_context(context: *mut sqlite3_context) -> *mut std::ffi::c_void;
 
     /// Turns foreign keys off or on for the statements that are compiled next, and leaves all others as they are. Returns 1 if they were on.
     pub fn tidemark_hide_foreign_keys(

@@ -35,6 +35,8 @@ pub(crate) struct PipelineContext {
     pub(crate) catalogue_changed: Notify,
     /// Whether a peer's databases are being installed. The catalogue comes last, so it is older than the others meanwhile.
     pub(crate) is_installing: AtomicBool,
+    /// Whether the voter stops, which ends the long statements of clients.
+    pub(crate) is_stopping: AtomicBool,
     /// The reason why the process must exit and recover from its files, once there is one.
     pub(crate) fatal: watch::Sender<Option<String>>,
     /// The databases whose WALs must be synced before the next manifest is saved.
@@ -68,6 +70,7 @@ impl PipelineContext {
             catalogue: RwLock::default(),
             catalogue_changed: Notify::new(),
             is_installing: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             fatal: watch::Sender::new(None),
             unsynced: Mutex::default(),
             feed: Arc::new(Feed::new(environment.budget.feed_bytes.clone())),

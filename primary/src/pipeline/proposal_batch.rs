@@ -84,6 +84,13 @@ impl ProposalBatch {
         }
     }
 
+    /// Whether a further transaction is of no use, because the database is deleted or the voter stops.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        let is_stopping = self.context.is_stopping.load(Ordering::Relaxed);
+        let handle = self.handle.upgrade();
+        handle.is_none_or(|it| it.is_deleted() || (is_stopping && !it.id().is_internal()))
+    }
+
     pub(crate) fn propose(&mut self) {
         for executed in std::mem::take(&mut self.transactions) {
             if self.refused {

@@ -145,7 +145,11 @@ impl Writer {
         let batch = ProposalBatch::new(handle.clone(), Arc::clone(&context));
         let batch = Arc::new(Mutex::new(batch));
         let while_running = Arc::clone(&batch);
-        owner.set_progress_hook(move || lock(&while_running).propose_if_overdue());
+        owner.set_progress_hook(move || {
+            let mut batch = lock(&while_running);
+            batch.propose_if_overdue();
+            batch.is_abandoned()
+        });
         let admission = Arc::new(DatabaseAdmission::new(Arc::clone(&context), database.id()));
         if !database.id().is_internal() {
             owner.set_admission(admission.clone());

@@ -91,7 +91,6 @@ async fn endless_reads_leave_room_for_short_ones_and_end_with_their_clients() {
     }
 }
 
-/// SQLite does not call the progress callback inside a function, so no deadline is checked there.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_calls_of_functions_hold_up_nobody_else() {
     let cluster = Cluster::start(node_program(), &[]).await;

@@ -46,7 +46,7 @@ pub(crate) use self::tables::OpenedTable;
 const OPEN_FLAGS: c_int =
     c::SQLITE_OPEN_READWRITE | c::SQLITE_OPEN_NOMUTEX | c::SQLITE_OPEN_EXRESCODE;
 const PERSISTENT: c_uint = c::SQLITE_PREPARE_PERSISTENT.cast_unsigned();
-/// The deadline is checked once in this many steps of the virtual machine.
+/// The deadline is checked once in this many steps of the virtual machine. Long work within one operation counts as many steps.
 const PROGRESS_STEPS: u32 = 400;
 /// Steps between deadline checks while other work waits for the statement. A point read takes fewer steps.
 const PROGRESS_STEPS_URGENT: u32 = 50;
@@ -60,10 +60,10 @@ pub(crate) enum StopReason {
     Budget,
 }
 
-/// A callback that is called periodically while statements run.
+/// A callback that is called periodically while statements run. It returns `true` to end the statement, as its deadline would.
 #[derive(Clone, derive_more::Debug)]
 #[debug("ProgressHook")]
-pub(crate) struct ProgressHook(pub(crate) Arc<dyn Fn() + Send + Sync>);
+pub(crate) struct ProgressHook(pub(crate) Arc<dyn Fn() -> bool + Send + Sync>);
 
 /// The state for a connection's callbacks. Its statements share it, so that it outlives them.
 #[derive(Debug, Default)]
@@ -426,10 +426,6 @@ impl Connection {
         }
     }
 
-    pub(crate) fn is_urgent(&self) -> bool {
-        self.context.check_every.get() == PROGRESS_STEPS_URGENT
-    }
-
     /// Sets the deadline and the step limit for the following statements.
     pub(crate) fn bound(&self, deadline: Instant, steps_max: Option<u64>) {
         self.context.deadline.set(Some(deadline));
@@ -628,6 +624,26 @@ impl Context {
     }
 }
 
+/// Stops the statement of a running function if other work waits for its thread. Returns whether it did.
+///
+/// # Safety
+///
+/// SQLite has passed `call` to a function that still runs.
+pub(super) unsafe fn stop_if_urgent(call: *mut c::sqlite3_context) -> bool {
+    // SAFETY: only `set_check_interval` sets a progress handler, so this is null or a context that outlives the call.
+    let context = unsafe {
+        c::tidemark_progress_context(call)
+            .cast::<Context>()
+            .as_ref()
+    };
+    let urgent =
+        context.filter(|it| it.check_every.get() == PROGRESS_STEPS_URGENT && !it.internal.get());
+    if let Some(context) = urgent {
+        context.stopped.set(Some(StopReason::Budget));
+    }
+    urgent.is_some()
+}
+
 /// Returns the approximate stack pointer of this thread.
 fn stack_address() -> usize {
     let here = 0_u8;
@@ -638,13 +654,18 @@ unsafe extern "C" fn x_progress(context: *mut c_void) -> c_int {
     // SAFETY: `set_up` passed the connection's context, which the connection and every statement keep
     // alive; SQLite calls this on the thread that runs the statement.
     let context = unsafe { &*context.cast::<Context>() };
-    if let Some(ProgressHook(hook)) = &*context.hook.borrow()
-        && catch_unwind(AssertUnwindSafe(&**hook)).is_err()
-    {
+    let hook = context.hook.borrow();
+    let ran = hook
+        .as_ref()
+        .map(|it| catch_unwind(AssertUnwindSafe(&*it.0)));
+    let Ok(must_end) = ran.unwrap_or(Ok(false)) else {
         return 1;
-    }
+    };
     if context.internal.get() {
         return 0;
+    }
+    if must_end {
+        context.deadline.set(Some(Instant::now()));
     }
     let before = context.steps.get();
     let steps = before.saturating_add(u64::from(context.check_every.get()));

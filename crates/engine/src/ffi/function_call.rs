@@ -13,8 +13,8 @@ use super::FunctionMemory;
 use super::result_code::Code;
 
 const CLIENT_DATA_KEY: &CStr = c"tidemark";
-/// A call that has handled more bytes than this checks the deadline, which SQLite does only once in hundreds of steps.
-const UNCHECKED_BYTES_MAX: usize = 2048;
+/// This much work makes [`spend`] check the deadline at once.
+pub(crate) const CHECK_UNITS: usize = 64 << 10;
 const UTF8: u8 = 1;
 const _: () = assert!(c::SQLITE_UTF8 == UTF8 as c_int);
 
@@ -122,8 +122,6 @@ pub(super) struct Call<'c> {
     values: &'c [*mut c::sqlite3_value],
     /// The bytes that [`Call::reserve`] has charged.
     reserved: (Cell<usize>, FunctionMemory),
-    /// The bytes that the call has read or reserved.
-    handled: Cell<usize>,
 }
 
 /// Adds functions to those that all connections have.
@@ -192,7 +190,24 @@ pub(super) unsafe fn attach<T: Any + Send>(connection: *mut c::sqlite3, attached
     };
 }
 
+/// Counts work of the running statement, in bytes or nanoseconds. Fails once the statement must stop.
+pub(crate) fn spend(units: usize) -> Result<(), Failure> {
+    match c::tidemark_spend(u32::try_from(units).unwrap_or(u32::MAX)) {
+        0 => Ok(()),
+        _ => Err(Failure::Interrupted),
+    }
+}
+
 impl Call<'_> {
+    /// Call this before work that cannot be interrupted. If others wait for this thread, the read starts over on another.
+    pub(super) fn leave_awaited_thread(&self) -> Result<(), Failure> {
+        // SAFETY: the context lives during the call.
+        match unsafe { super::connection::stop_if_urgent(self.context) } {
+            true => Err(Failure::Interrupted),
+            false => Ok(()),
+        }
+    }
+
     /// Returns the value that [`attach`] stored on the connection.
     pub(super) fn attached<T: Any>(&self) -> Option<&T> {
         // SAFETY: the pointer is null or comes from `attach`, and the connection outlives the call.
@@ -234,7 +249,7 @@ impl Call<'_> {
                 return Err(Failure::NoMemory);
             }
             let length = usize::try_from(c::sqlite3_value_bytes(value)).unwrap_or(0);
-            self.handled.update(|it| it + length);
+            spend(length)?;
             Ok(Some(slice::from_raw_parts(text, length)))
         }
     }
@@ -247,9 +262,9 @@ impl Call<'_> {
 
     /// Charges memory to the statement until the call ends.
     pub(super) fn reserve(&self, bytes: usize) -> Result<(), Failure> {
+        spend(bytes)?;
         let (reserved, memory) = &self.reserved;
         reserved.update(|it| it.saturating_add(bytes));
-        self.handled.update(|it| it.saturating_add(bytes));
         memory
             .grow_to(reserved.get())
             .then_some(())
@@ -433,23 +448,18 @@ fn run_call(
         context,
         values,
         reserved: Default::default(),
-        handled: Cell::new(0),
     };
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let result = run(&call);
-        if call.handled.get() > UNCHECKED_BYTES_MAX
-            // SAFETY: SQLite has passed the context for this call.
-            && unsafe { c::tidemark_is_interrupted(context) } != 0
-        {
-            call.finish(Err(Failure::Interrupted));
-        } else if has_result || result.is_err() {
+        if has_result || result.is_err() {
             call.finish(result);
         }
     }));
-    if ran.is_err() {
+    if let Err(payload) = ran {
         // Report a panic as an ordinary SQL error. SQLITE_INTERNAL would be treated as a storage failure.
         let name = function.name.to_string_lossy();
         let message = format!("the function {name} failed on these arguments");
-        call.finish(Err(Failure::Message(message)));
+        let failure = payload.downcast::<Failure>();
+        call.finish(Err(failure.map_or(Failure::Message(message), |it| *it)));
     }
 }

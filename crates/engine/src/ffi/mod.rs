@@ -41,7 +41,7 @@ pub(crate) use connection::{
     take_memory_growth,
 };
 pub(crate) use double_quotes::take_double_quoted_strings;
-pub(crate) use function_call::Failure;
+pub(crate) use function_call::{CHECK_UNITS, Failure, spend};
 pub(crate) use mmap::{MappedText, blank_out, map, unmap};
 pub use paged_view::CAN_MAP_ENCRYPTED_FILES;
 pub(crate) use paged_view::PagedView;

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use tidemark_host::budget::Budget;
 use tidemark_protocol::Value;
 
-use super::function_call::{Call, Class, Failure, Function, Outcome, ResultUse};
+use super::function_call::{
+    CHECK_UNITS, Call, Class, Failure, Function, Outcome, ResultUse, spend,
+};
+use crate::sql::regexp::haystack::Haystack;
 use crate::sql::regexp::pattern::{Pattern, Patterns};
 use crate::sql::regexp::replacement::Replacement;
 
@@ -51,7 +54,8 @@ fn capture(call: &Call<'_>, group: Class) -> Result<Outcome, Failure> {
     let (Ok(text), Ok(group)) = (str::from_utf8(text), usize::try_from(group)) else {
         return Ok(NULL);
     };
-    let Some(groups) = pattern.groups(text, 0)? else {
+    let haystack = Haystack(text);
+    let Some(groups) = pattern.groups(&haystack, 0)? else {
         return Ok(NULL);
     };
     // As in sqld, an unmatched group gives an empty string if a later group matched, and NULL otherwise.
@@ -82,13 +86,15 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
         return give_up("the replacement is NULL, or an argument is not UTF-8");
     };
     let replacement = Replacement::new(replacement, &pattern, call.value_bytes_max());
-    let mut output = String::new();
+    let (haystack, mut output) = (Haystack(text), String::new());
     // The end of the last match, and where the next search begins.
     let (mut copied, mut from) = (None, 0);
     while from <= text.len()
-        && let Some(groups) = pattern.groups(text, from)?
+        && let Some(groups) = pattern.groups(&haystack, from)?
         && let Some(found) = groups.get(0)
     {
+        // A search may have read far beyond its match.
+        spend(CHECK_UNITS)?;
         let Some(between) = text.get(copied.unwrap_or(0)..found.start()) else {
             return give_up(r"\K in a lookbehind makes two matches overlap");
         };
@@ -111,6 +117,9 @@ fn replace(call: &Call<'_>) -> Result<Outcome, Failure> {
 
 /// The pattern in the argument `index`, compiled for a search in `text`.
 fn compile_pattern(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pattern>, Failure> {
+    // Neither compiling nor a search without backtracking can be interrupted.
+    call.leave_awaited_thread()?;
+    spend(CHECK_UNITS)?;
     let ends_in_newline = text.ends_with(b"\n");
     let kept = call.cached::<Arc<Pattern>>(index);
     if let Some(kept) = kept.filter(|kept| kept.is_valid_for(ends_in_newline)) {

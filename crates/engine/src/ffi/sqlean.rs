@@ -3,7 +3,7 @@
 //! Indexes and generated columns store the results of the deterministic ones, so a result changes only through [`corrected`].
 //!
 //! Each call reserves its memory before it allocates. Its time is linear in the bytes of its arguments and its result, or it refuses
-//! long ones, and the deadline is checked after it.
+//! long ones. Reading an argument and reserving memory count as work, so both check the deadline.
 
 mod distances;
 mod encodings;
@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 
 use tidemark_protocol::Value;
 
-use super::function_call::{Call, Class, Failure, Function, Outcome, ResultUse};
+use super::function_call::{Call, Class, Failure, Function, Outcome, ResultUse, spend};
 
 pub(super) static SETS: [&[Function]; 7] = [
     distances::FUNCTIONS,
@@ -31,6 +31,9 @@ pub(super) static SETS: [&[Function]; 7] = [
 ];
 
 type Answer = Result<Outcome, Failure>;
+
+/// The work of looking up or copying one character.
+const CHARACTER_UNITS: usize = 8;
 
 const NULL: Answer = Ok(Outcome::Value(Value::Null));
 
@@ -116,8 +119,14 @@ fn joined<'p>(
     pieces: impl IntoIterator<Item = &'p [u8], IntoIter: Clone>,
 ) -> Answer {
     let pieces = pieces.into_iter();
-    let mut text = call.buffer(pieces.clone().map(<[u8]>::len).sum())?;
-    pieces.for_each(|it| text.extend_from_slice(it));
+    let lengths = pieces
+        .clone()
+        .map(|it| spend(CHARACTER_UNITS).map(|()| it.len()));
+    let mut text = call.buffer(lengths.sum::<Result<usize, Failure>>()?)?;
+    for piece in pieces {
+        spend(CHARACTER_UNITS)?;
+        text.extend_from_slice(piece);
+    }
     Ok(Outcome::Text(text))
 }
 

@@ -97,8 +97,8 @@ impl DerefMut for OwnerConnection {
 
 impl Owner {
     /// Sets a callback for work that cannot wait until a statement ends. The thread that runs the statement calls it every few
-    /// hundred steps of SQLite. It can be set once.
-    pub fn set_progress_hook(&mut self, hook: impl Fn() + Send + Sync + 'static) {
+    /// hundred steps of SQLite. It returns `true` to end the statement, as its deadline would. It can be set once.
+    pub fn set_progress_hook(&mut self, hook: impl Fn() -> bool + Send + Sync + 'static) {
         self.sql.hook.get_or_insert(ProgressHook(Arc::new(hook)));
         if let Some(sql) = &self.sql.sql {
             sql.connection().set_progress_hook(self.sql.hook.clone());

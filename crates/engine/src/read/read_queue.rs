@@ -3,7 +3,7 @@
 //! Such a read needs a permit to run on the SQL thread pool. Two kinds of permits keep long reads from starving short ones:
 //!
 //! 1. A *lasting* permit lets a read run to completion, in [turns](super::time_slices) with other long statements.
-//! 2. If none is free, a *brief* permit lets it run for [`BRIEF_TIMEOUT`]. This is skipped if one uninterruptible SQLite step may take longer.
+//! 2. If none is free, a *brief* permit lets it run for [`BRIEF_TIMEOUT`]. This ends at the first regular expression, which may not be interruptible.
 //! 3. If the read does not finish in that time, it waits for a lasting permit and restarts.
 //!
 //! The permits leave one read connection per database for inline reads, and some SQL threads for writes. When the node is near its

@@ -19,7 +19,6 @@ mod guards;
 pub(crate) mod pragmas;
 mod refusal;
 mod statement_facts;
-mod step_cost;
 mod volatility;
 
 use tidemark_libsql as c;
@@ -28,7 +27,6 @@ use tidemark_protocol::Rules;
 pub(crate) use self::guards::Guards;
 pub(crate) use self::refusal::{Refusal, uses_d1_messages};
 pub(crate) use self::statement_facts::StatementFacts;
-pub(crate) use self::step_cost::StepCost;
 
 /// Modules that `CREATE VIRTUAL TABLE` may name.
 const MODULES: [&str; 4] = ["fts5", "fts5vocab", "rtree", "rtree_i32"];

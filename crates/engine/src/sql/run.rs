@@ -20,12 +20,10 @@ use super::{
 use crate::ffi::{Code, Prepared, Step, take_double_quoted_strings};
 use crate::sabotage;
 use crate::sql::authorizer::pragmas::CASE_SENSITIVE_LIKE;
-use crate::sql::authorizer::{StatementFacts, StepCost, uses_d1_messages};
+use crate::sql::authorizer::{StatementFacts, uses_d1_messages};
 
-/// Values up to this size count as short: SQLite and the sink process one in tens of microseconds.
+/// The memory of a longer value is reserved before the sink takes it.
 const SHORT_BYTES_MAX: usize = 32 << 10;
-/// A scan of this many pages takes well under a millisecond.
-const FAST_SCAN_PAGES: u32 = 1024;
 
 /// D1's error message, verbatim.
 pub(super) const WRONG_PARAM_COUNT: &str = "Wrong number of parameter bindings for SQL query.";
@@ -102,22 +100,6 @@ impl<'a> Run<'a> {
     pub(super) fn is_step_limited(&self) -> bool {
         self.options.is_step_limited()
     }
-
-    /// Whether a single, uninterruptible step of the statement may block other work for too long.
-    fn may_have_slow_step(&self, prepared: &Prepared, params: &[Value]) -> bool {
-        let is_long = |value: &Value| match value {
-            Value::Text(text) => text.len() > SHORT_BYTES_MAX,
-            Value::Blob(bytes) => bytes.len() > SHORT_BYTES_MAX,
-            Value::Null | Value::Integer(_) | Value::Real(_) => false,
-        };
-        match prepared.facts().step {
-            // On a SQL thread, a cost that grows only with an argument is harmless: patterns are usually short.
-            step if !self.is_step_limited() => step == StepCost::Product,
-            StepCost::Argument | StepCost::Product => true,
-            StepCost::Pages if self.pages() > FAST_SCAN_PAGES => true,
-            StepCost::Pages | StepCost::Value => params.iter().any(is_long),
-        }
-    }
 }
 
 impl Sql {
@@ -163,11 +145,6 @@ impl Sql {
         let count = prepared.parameter_count();
         if params.len() > count || (params.len() < count && !prepared.is_explain()) {
             return Err(RunError::Sql(own_error(WRONG_PARAM_COUNT, statement)));
-        }
-        if (run.is_step_limited() || self.connection.is_urgent())
-            && run.may_have_slow_step(prepared, params)
-        {
-            return Err(RunError::Budget);
         }
         let StatementFacts {
             schema,
@@ -434,7 +411,6 @@ impl Sql {
             .map_err(failed)?;
         let mut bound = prepared.bind(params).map_err(failed)?;
         let mut columns: Option<usize> = None;
-        let mut had_long_value = false;
         loop {
             let step = bound.step().map_err(failed)?;
             // The columns are known only after the first step, which recompiles the statement after a schema change.
@@ -459,20 +435,12 @@ impl Sql {
             if step == Step::Done {
                 return Ok(());
             }
-            // Steps over long values are few and slow, so the step budget does not bound their time.
-            if had_long_value
-                && run.is_step_limited()
-                && Instant::now() >= run.options.control.deadline
-            {
-                return Err(RunError::Deadline);
-            }
             sink.begin_row();
             for column in 0..count {
                 let value = bound.column(column);
                 if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value
                     && bytes.len() > SHORT_BYTES_MAX
                 {
-                    had_long_value = true;
                     self.connection.reserve_cell(sink, column, value)?;
                 }
                 if run.kept.wanted > 0 {

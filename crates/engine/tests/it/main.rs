@@ -15,6 +15,7 @@ mod connection;
 mod copying;
 mod crash;
 mod damage;
+mod deadlines;
 mod dirty_pages;
 mod double_quotes;
 mod drop_protection;

@@ -1,5 +1,5 @@
-//! Inline attempts to run SQL on a thread that must not block. Potentially long work is not started there, even if SQLite would
-//! report no progress for it, and gives the same result on another thread.
+//! Inline attempts to run SQL on a thread that must not block. Long work within one operation counts as steps, so it leaves that
+//! thread, and gives the same result on another.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn tried(node: &Node, read: &Statement) -> Result<Rows, ReadError> {
 }
 
 /// CPU time of this thread, which other processes do not affect.
-fn processor_time() -> Duration {
+pub(crate) fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.try_into().unwrap()
 }
@@ -64,16 +64,16 @@ fn what_takes_long_in_one_step_is_not_tried() {
     let sixteen = ["instr(?1, ?2)"; 16].join(" + ");
     let sixteen = format!("SELECT {sixteen}");
     check_refused(&node, &with(&sixteen, vec![text(2_000_000), needle()]), -1);
-    check_refused(&node, &statement("SELECT 7 WHERE 'abc' LIKE 'a%'"), 7);
+    check_refused(&node, &statement("SELECT 7 WHERE 'abc' REGEXP '^a'"), 7);
     check_refused(
         &node,
-        &with("SELECT length(?1)", vec![text(100_000)]),
-        100_000,
+        &with("SELECT length(?1)", vec![text(1_000_000)]),
+        1_000_000,
     );
     check_refused(
         &node,
-        &statement("SELECT length(hex(zeroblob(20000)))"),
-        40_000,
+        &statement("SELECT length(hex(zeroblob(500000)))"),
+        1_000_000,
     );
     let literal = format!("SELECT length('{}')", "a".repeat(50_000));
     check_refused(&node, &statement(&literal), 50_000);
@@ -98,6 +98,7 @@ fn what_is_short_is_tried_also_beside_what_is_long() {
         ("SELECT count(*) FROM t", 1),
         ("SELECT length(upper(a)) FROM t", 1),
         ("SELECT b, a FROM long", 2),
+        ("SELECT instr('abc', 'b') WHERE 'abc' LIKE '%c'", 2),
     ] {
         let rows = tried(&node, &statement(sql));
         let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));
@@ -118,9 +119,8 @@ fn write_with_a_long_step_is_not_tried() {
         node.owner.execute(&write, &stamp(), &brief(), &mut rows)
     };
     for sql in [
-        "INSERT INTO t VALUES (instr('abc', 'b'))",
+        "INSERT INTO t VALUES (instr(hex(zeroblob(500000)), 'b'))",
         "INSERT INTO t VALUES (randomblob(1000000))",
-        "INSERT INTO t SELECT count(*) FROM t",
         "DELETE FROM t",
         "DROP INDEX by_a",
         "DROP TABLE t",

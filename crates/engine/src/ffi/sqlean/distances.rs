@@ -4,7 +4,7 @@ use tidemark_protocol::Value;
 
 use super::{
     Answer, Call, Failure, Function, Outcome, character_count, characters, corrected, failure,
-    number, on_texts,
+    number, on_texts, spend,
 };
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -34,6 +34,7 @@ pub(super) fn admit(call: &Call<'_>, one: &[u8], other: &[u8]) -> Result<(), Fai
             "texts of {one} and {other} bytes are too long for a distance: each may have {TEXT_BYTES_MAX}, and their product may be {PAIRS_MAX}; compare parts of them"
         )));
     }
+    spend(one * other)?;
     call.reserve((one + other) * ROW_BYTES)
 }
 

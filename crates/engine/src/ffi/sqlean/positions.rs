@@ -5,8 +5,8 @@ use std::iter::repeat_n;
 use foldhash::HashMap;
 
 use super::{
-    Answer, Call, Failure, Function, NULL, Outcome, at_least_zero, character_count, characters,
-    failure, integer, joined, number, on_texts,
+    Answer, CHARACTER_UNITS, Call, Failure, Function, NULL, Outcome, at_least_zero,
+    character_count, characters, failure, integer, joined, number, on_texts, spend,
 };
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -186,11 +186,13 @@ fn trim(call: &Call<'_>, [trims_start, trims_end]: [bool; 2]) -> Answer {
             return NULL;
         };
         let listed = replacements(call, listed, &[])?;
-        let start = characters(text).take_while(|it| trims_start && listed.contains_key(it));
+        // After an interruption, `joined` fails.
+        let is_listed = |it: &[u8]| listed.contains_key(it) && spend(CHARACTER_UNITS).is_ok();
+        let start = characters(text).take_while(|it| trims_start && is_listed(it));
         let text = &text[start.map(<[u8]>::len).sum()..];
         let end = characters(text)
             .rev()
-            .take_while(|it| trims_end && listed.contains_key(it));
+            .take_while(|it| trims_end && is_listed(it));
         joined(
             call,
             [&text[..text.len() - end.map(<[u8]>::len).sum::<usize>()]],
@@ -211,9 +213,10 @@ fn translate(call: &Call<'_>) -> Answer {
 fn reverse(call: &Call<'_>) -> Answer {
     on_texts(call, |[text]| {
         let mut reversed = call.buffer(text.len())?;
-        characters(text)
-            .rev()
-            .for_each(|it| reversed.extend_from_slice(it));
+        for character in characters(text).rev() {
+            spend(CHARACTER_UNITS)?;
+            reversed.extend_from_slice(character);
+        }
         Ok(Outcome::Text(reversed))
     })
 }

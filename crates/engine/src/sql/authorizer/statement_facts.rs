@@ -3,7 +3,7 @@
 use tidemark_libsql as c;
 
 use super::pragmas::{self, Pragma};
-use super::{Action, StepCost, Verdict, among, volatility};
+use super::{Action, Verdict, among, volatility};
 use crate::sql::VectorChanges;
 use crate::sql::purpose::is_migration_table;
 
@@ -59,8 +59,6 @@ pub(crate) struct StatementFacts {
     pub(crate) volatile: bool,
     /// The statement may read the file's header, or describe the file as a whole.
     pub(crate) reads_header: bool,
-    /// What the time of the statement's slowest step depends on.
-    pub(crate) step: StepCost,
     /// The statement was found to read no traces of deleted rows.
     pub(crate) shows_no_traces: bool,
     /// What the statement does to the tables of vector indexes.
@@ -82,7 +80,6 @@ impl StatementFacts {
             actions.extend((actions.last() != Some(&noted)).then_some(noted));
         }
         self.vectors.note(action, self.schema);
-        self.step = self.step.max(StepCost::of(action));
         self.volatile |= volatility::is_volatile(action);
         self.reads_header |= volatility::reads_file(action);
         self.temporary |= action.writes_temp();

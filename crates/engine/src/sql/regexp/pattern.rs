@@ -8,6 +8,7 @@ use fancy_regex::{Captures, CompileError, Error, Expr, Regex, RegexBuilder};
 use parking_lot::Mutex;
 use tidemark_host::budget::{Budget, Holder, Reservation};
 
+use super::haystack::Haystack;
 use super::syntax;
 use crate::ffi::{Failure, refuse};
 
@@ -120,18 +121,18 @@ impl Pattern {
 
     pub(crate) fn is_match(&self, text: &str) -> Result<bool, Failure> {
         self.regex
-            .is_match(text)
+            .is_match(&Haystack(text))
             .map_err(|_| self.backtrack_error(text))
     }
 
     /// The groups of the first match at the byte `from` or later.
     pub(crate) fn groups<'t>(
         &self,
-        text: &'t str,
+        text: &'t Haystack<'t>,
         from: usize,
-    ) -> Result<Option<Captures<'t, str>>, Failure> {
+    ) -> Result<Option<Captures<'t, Haystack<'t>>>, Failure> {
         let found = self.regex.captures_from_pos(text, from);
-        found.map_err(|_| self.backtrack_error(text))
+        found.map_err(|_| self.backtrack_error(text.0))
     }
 
     fn backtrack_error(&self, text: &str) -> Failure {

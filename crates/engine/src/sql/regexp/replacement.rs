@@ -11,6 +11,7 @@
 
 use fancy_regex::Captures;
 
+use super::haystack::Haystack;
 use super::pattern::Pattern;
 use super::syntax::{skip, take};
 use crate::ffi::{Failure, FunctionMemory};
@@ -55,7 +56,7 @@ impl<'r> Replacement<'r> {
     /// not match is empty, unless the result `is_stored`.
     pub(crate) fn append(
         &self,
-        groups: &Captures<'_, str>,
+        groups: &Captures<'_, Haystack<'_>>,
         is_stored: bool,
         result: &mut String,
     ) -> Result<Option<&'static str>, Failure> {
@@ -106,7 +107,7 @@ enum Group<'t> {
 fn group<'t>(
     rest: &mut &str,
     pattern: &Pattern,
-    groups: &Captures<'t, str>,
+    groups: &Captures<'t, Haystack<'_>>,
 ) -> Result<Group<'t>, Failure> {
     let has_braces = skip(rest, "{");
     let is_number = rest.starts_with(|first: char| first.is_ascii_digit());
