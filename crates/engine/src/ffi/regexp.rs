@@ -120,7 +120,18 @@ fn compile_pattern(call: &Call<'_>, index: usize, text: &[u8]) -> Result<Arc<Pat
     // Neither compiling nor a search without backtracking can be interrupted.
     call.leave_awaited_thread()?;
     spend(CHECK_UNITS)?;
-    let ends_in_newline = text.ends_with(b"\n");
+    let pattern = find_or_compile(call, index, text.ends_with(b"\n"))?;
+    if ResultUse::of_running_call() != ResultUse::ExistingRow {
+        pattern.admit(text.len())?;
+    }
+    Ok(pattern)
+}
+
+fn find_or_compile(
+    call: &Call<'_>,
+    index: usize,
+    ends_in_newline: bool,
+) -> Result<Arc<Pattern>, Failure> {
     let kept = call.cached::<Arc<Pattern>>(index);
     if let Some(kept) = kept.filter(|kept| kept.is_valid_for(ends_in_newline)) {
         return Ok(kept);

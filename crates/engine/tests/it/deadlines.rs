@@ -227,6 +227,15 @@ fn long_work_without_a_loop_ends_soon_after_the_deadline() {
 }
 
 #[test]
+fn a_search_that_could_not_be_interrupted_for_minutes_is_refused() {
+    let mut node = Node::new();
+    let search = |bytes| format!("SELECT repeat('x', {bytes}) REGEXP '[ab]*a[ab]{{1000}}c'");
+    assert_eq!(node.read(&search(500_000)).1.integer(), 0);
+    let refusal = node.refused(&search(600_000));
+    assert!(refusal.contains("may search at most"), "{refusal}");
+}
+
+#[test]
 fn a_write_that_is_stopped_within_a_function_changes_nothing() {
     let mut node = Node::new();
     node.commit("CREATE TABLE t(x)");

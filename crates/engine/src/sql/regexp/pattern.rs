@@ -20,6 +20,9 @@ const BACKTRACKS_MAX: usize = 10_000_000;
 const SIZE_MAX: usize = 64 << 20;
 /// The largest [`size`] of a small pattern.
 const SMALL_SIZE_MAX: usize = 1 << 20;
+/// The largest product of a text's bytes and a pattern's parts. One pass of a search cannot be
+/// interrupted, and at worst looks at each part for each byte.
+const PASS_MAX: usize = 1 << 30;
 /// How many patterns the cache holds.
 const CACHED_MAX: usize = 64;
 /// Characters of a pattern that an error shows.
@@ -34,6 +37,8 @@ pub struct Patterns(Arc<Mutex<VecDeque<Arc<Pattern>>>>);
 pub(crate) struct Pattern {
     source: String,
     regex: Regex,
+    /// Its characters, classes and groups, each as often as a count repeats it.
+    parts: usize,
     /// The pattern's memory, reserved for as long as the cache or a statement holds it.
     _memory: Option<Reservation>,
     /// Whether the pattern was compiled for texts that end in a newline. `None` if it works for all texts.
@@ -86,7 +91,7 @@ impl Pattern {
         let failed = |error| invalid(source, &reason(&error));
         let rewritten = syntax::rewrite(source, ends_in_newline);
         let tree = Expr::parse_tree(&rewritten.text).map_err(failed)?.expr;
-        let size = size(&tree).max(1);
+        let size = unrolled(&tree, size).max(1);
         if size > SIZE_MAX {
             let reason = "it is too large; use smaller counts in {…}, or [0-9A-Za-z_] for \\w";
             return Err(invalid(source, reason));
@@ -105,6 +110,7 @@ impl Pattern {
         Ok(Self {
             source: source.to_owned(),
             regex: builder.build().map_err(failed)?,
+            parts: unrolled(&tree, |_| 1),
             _memory: memory,
             for_final_newline: rewritten.has_end.then_some(ends_in_newline),
         })
@@ -113,6 +119,18 @@ impl Pattern {
     /// Whether this compiled form is valid for a text with (or without) a final newline.
     pub(crate) fn is_valid_for(&self, ends_in_newline: bool) -> bool {
         self.for_final_newline != Some(!ends_in_newline)
+    }
+
+    /// Refuses a text in which a search could outlast its deadline by minutes.
+    pub(crate) fn admit(&self, bytes: usize) -> Result<(), Failure> {
+        let bytes_max = PASS_MAX / self.parts;
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(Failure::Message(format!(
+            "regexp pattern '{}' may search at most {bytes_max} bytes, and this text has {bytes}; use a shorter pattern, or smaller counts in {{…}}",
+            excerpt(&self.source)
+        )))
     }
 
     pub(crate) fn has_group_named(&self, name: &str) -> bool {
@@ -159,7 +177,7 @@ fn reserve(budget: &Budget, size: usize) -> Result<Reservation, Failure> {
     Ok(reserved)
 }
 
-/// Estimates the bytes of an expression once it is compiled. The library bounds each part of a pattern, but not their sum.
+/// Estimates the bytes of a part once it is compiled, without those of its own parts. The library bounds each part of a pattern, but not their sum.
 fn size(expr: &Expr) -> usize {
     /// A class such as `\w`, with hundreds of ranges of Unicode.
     const WIDE_CLASS: usize = 56 << 10;
@@ -178,16 +196,20 @@ fn size(expr: &Expr) -> usize {
         };
     }
     let is_any = matches!(expr, Expr::Any { .. });
-    let own = if is_any { CLASS } else { CHARACTER };
+    if is_any { CLASS } else { CHARACTER }
+}
+
+/// Sums a measure over all parts of an expression, with its repetitions written out.
+fn unrolled(expr: &Expr, measure: fn(&Expr) -> usize) -> usize {
     let copies = if let Expr::Repeat { lo, hi, .. } = *expr {
         // A bounded repetition is unrolled. An unbounded one is unrolled only up to its minimum, and then loops.
         if hi == usize::MAX { lo } else { hi }.max(1)
     } else {
         1
     };
-    let parts = expr.children_iter().map(size);
+    let parts = expr.children_iter().map(|it| unrolled(it, measure));
     parts
-        .fold(own, usize::saturating_add)
+        .fold(measure(expr), usize::saturating_add)
         .saturating_mul(copies)
 }
 
