@@ -67,7 +67,7 @@ pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<String> {
     let token = (args.jti.as_deref()).map_or_else(|| parse_revoked_token(text), by_identifier)?;
     let RevokedToken { id, expires } = token;
     // Only a node knows whether its keys have signed the token, so it gets all of it.
-    let whole = Some(text).filter(|_| args.jti.is_none() && id != text);
+    let whole = (args.jti.is_none() && id != text).then_some(text);
     let body = serde_json::json!({ "id": id, "expires": expires, "token": whole });
     let path = "/tidemark/v1/tokens/revoked";
     let revoke = async |node: &NodeClient| node.post_json::<serde_json::Value>(path, &body).await;

@@ -9,7 +9,7 @@ use tidemark_history::{PastPages, PastState};
 use tidemark_host::Deadline;
 use tidemark_protocol::catalogue::Origin;
 use tidemark_protocol::node::CreateDatabase;
-use tidemark_protocol::{Failure, LocalId, Statement};
+use tidemark_protocol::{Failure, LocalId, StateChecksum, Statement};
 
 use crate::failures::{read_failure, storage_failure};
 use crate::leader::Leader;
@@ -54,7 +54,7 @@ impl Leader<'_> {
             .await?;
         let pages =
             blanked.map_err(|it| Failure::unavailable(format!("read the template: {it}")))?;
-        origin.position.checksum.0 = pages.hashes().iter().fold(0, |sum, hash| sum ^ hash);
+        origin.position.checksum = StateChecksum::of(pages.hashes());
         self.write_content(copy, origin, pages, deadline).await
     }
 }
