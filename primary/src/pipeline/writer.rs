@@ -320,12 +320,9 @@ impl Writer {
         let first = first.or_else(|| in_flight.as_ref()?.request);
         if first.is_some_and(|first| first.is_reused_by(request)) {
             waiter.send(Err(request_id_reused()));
-        } else if committed.as_ref().is_some_and(|it| it.1.at_ms < since_ms) {
-            let text = "An earlier try of this request has committed, so do not run it again. The \
-                        token was made after that, and may not see the answer";
-            waiter.send(Err(Failure::new(FailureKind::Forbidden, text)));
         } else if let Some((_, outcome)) = committed {
-            let results = outcome.answer.unwrap_or(EMPTY_RESULTS);
+            let visible = outcome.answer.filter(|_| outcome.at_ms >= since_ms);
+            let results = visible.unwrap_or(EMPTY_RESULTS);
             waiter.send(Ok(WriteResult::of_retry(results, outcome.position)));
         } else if let Some(entry) = in_flight {
             entry.waiters.push(waiter);

@@ -163,8 +163,8 @@ async fn new_token_gets_no_stored_answer_of_an_earlier_request_and_runs_none_aga
     let token = site.token(ROOT, "").await;
 
     let withheld = pop(&token, &earlier).await;
-    assert_eq!(withheld.status, 403, "{}", withheld.text);
-    assert!(withheld.text.contains("has committed") && !withheld.text.contains("secret"));
+    assert_eq!(withheld.status, 200, "{}", withheld.text);
+    assert_eq!(withheld.json["result"], json!([]));
     assert!(pop(&historian, &earlier).await.text.contains("secret"));
     // Neither retry has deleted a row, and the token gets the stored answer of its own request.
     for _ in 0..2 {
