@@ -170,8 +170,7 @@ impl Sql {
                 .map_err(failed)?,
         };
         let mut refused = refused.map(|word| (word.clone(), String::new()));
-        let is_alter = head.verb == Verb::Alter;
-        if refused.is_none() && !setting.allows() && is_alter && requotes_schema(prepared.sql()) {
+        if refused.is_none() && !setting.allows() && facts.requotes_schema {
             refused = self.find_unknown_name(setting).map_err(failed)?;
         }
         let Some((word, place)) = refused else {
@@ -231,12 +230,6 @@ impl Sql {
         prepared.facts_mut().double_quoted = words;
         self.check_double_quotes(prepared, statement, run)
     }
-}
-
-/// Whether an `ALTER TABLE` renames or drops a column. SQLite first puts each unknown name of a view or trigger into single quotes.
-fn requotes_schema(sql: &str) -> bool {
-    let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
-    pairs.any(|(verb, next)| verb.is_any(&["RENAME", "DROP"]) && !next.is("TO"))
 }
 
 /// Whether a statement inserts the rows of a query.

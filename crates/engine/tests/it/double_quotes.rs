@@ -180,7 +180,11 @@ fn a_name_that_has_lost_its_column_never_becomes_a_string() {
         "CREATE TABLE p(id, deletedAt); INSERT INTO p VALUES (1, NULL); CREATE TABLE q(a, b);
          CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END; DROP TABLE p; CREATE TABLE p(id)"
     ));
-    for sql in ["ALTER TABLE q RENAME COLUMN a TO c", "ALTER TABLE q DROP b"] {
+    for sql in [
+        "ALTER TABLE q RENAME COLUMN a TO c",
+        "ALTER TABLE q DROP b",
+        "ALTER TABLE q ALTER COLUMN a TO a INTEGER",
+    ] {
         let refused = node.refused(sql);
         let start = format!("{REFUSAL} in trigger purge");
         assert!(refused.starts_with(&start), "{sql}: {refused}");

@@ -25,6 +25,8 @@ pub(crate) struct StatementFacts {
     pub(crate) altered_table: Option<(String, String)>,
     /// The double-quoted words that SQLite treated as strings, including those in the statement's views and triggers.
     pub(crate) double_quoted: Vec<String>,
+    /// The statement puts each unknown name of a view or trigger into single quotes, as SQLite does before it changes a column.
+    pub(crate) requotes_schema: bool,
     /// The statement sets `PRAGMA double_quoted_strings`.
     pub(crate) sets_double_quotes: bool,
     /// The statement creates a temporary object, or inserts into one.
@@ -103,6 +105,7 @@ impl StatementFacts {
                 self.note_written(action);
             }
             c::SQLITE_FUNCTION => {
+                self.requotes_schema |= action.second == Some("sqlite_rename_quotefix");
                 self.trigger_calls_changes |=
                     self.rows && action.is_indirect && action.second == Some("changes");
             }
