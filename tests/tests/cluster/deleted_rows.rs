@@ -316,6 +316,22 @@ async fn embedded_replica_of_a_new_token_gets_no_traces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn embedded_replica_gets_no_deleted_rowid() {
+    let site = Site::start().await;
+    site.run(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, v);
+         INSERT INTO t SELECT value * 128 + 33, printf('kept%.900c', ' ') FROM generate_series(1, 3000)",
+    )
+    .await;
+    // A key's last byte has its lowest seven bits, here a "!", and follows one that is no UTF-8.
+    let keys = async || site.file(ROOT, "shop").await.matches("\u{fffd}!").count();
+    assert!(keys().await > 3000);
+    site.run("UPDATE t SET id = id + 1").await;
+    // Page numbers and offsets may look alike.
+    assert!(keys().await < 30, "{}", keys().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copy_of_a_template_has_no_deleted_row_in_any_state() {
     let site = Site::start().await;
     let api = site.leader(ROOT);
