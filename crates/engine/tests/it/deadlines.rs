@@ -227,6 +227,44 @@ fn long_work_without_a_loop_ends_soon_after_the_deadline() {
 }
 
 #[test]
+fn a_statement_that_is_slow_to_compile_ends_soon_after_the_deadline() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE t(x)");
+    let many = |count, part: fn(usize) -> String| String::from_iter((1..count).map(part));
+    let doubling = many(23, |it| {
+        format!(", c{it}(x) AS (SELECT x + x FROM c{})", it - 1)
+    });
+    let doubling = format!("WITH c0(x) AS (SELECT random()){doubling} SELECT x FROM c22");
+    let branches = |parts: String| format!("SELECT CASE x{parts} END FROM t");
+    for sql in [
+        doubling.clone(),
+        branches(many(30_000, |it| format!(" WHEN 0 THEN sum(x+{it})"))),
+        branches(many(30_000, |it| format!(" WHEN x={it} THEN 0"))),
+        format!(
+            "SELECT 0{} FROM t",
+            many(900, |it| format!(", sum(x) OVER (ORDER BY x+{it})"))
+        ),
+    ] {
+        check_ends(&node, &sql, vec![]);
+    }
+    let keys = many(1900, |it| format!(", c{it}"))
+        + &many(39_000, |it| {
+            format!(", UNIQUE(c{}, c{})", it % 1800 + 1, it / 1800 + 1)
+        });
+    for sql in [
+        format!("CREATE TABLE wide(x{keys})"),
+        format!("INSERT INTO t {doubling}"),
+    ] {
+        let ended = timed(&sql, LATE, |control| {
+            (node.owner).execute(&[statement(&sql)], &stamp(), control, &mut Rows::default())
+        });
+        assert!(matches!(ended, Err(ExecuteError::Deadline)), "{ended:?}");
+    }
+    node.commit("INSERT INTO t VALUES (2)");
+    assert_eq!(node.read("SELECT sum(x) FROM t").1.integer(), 2);
+}
+
+#[test]
 fn a_search_that_could_not_be_interrupted_for_minutes_is_refused() {
     let mut node = Node::new();
     let search = |bytes| format!("SELECT repeat('x', {bytes}) REGEXP '[ab]*a[ab]{{1000}}c'");
