@@ -9,6 +9,7 @@ mod dirty_pages;
 mod invariants;
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,7 @@ use super::in_flight_ids::{InFlightGuard, InFlightIds};
 use super::interactive::{LockState, WriteLock};
 use super::proposal_batch::ProposalBatch;
 use super::spans::Spans;
-use crate::failures::{not_leading, storage_failure, timed_out, unknown};
+use crate::failures::{not_leading, shut_down, storage_failure, timed_out, unknown};
 use crate::metrics::{DatabaseMeter, Stage};
 use crate::sabotage;
 
@@ -397,6 +398,14 @@ impl Writer {
     /// Turns an error of the engine into the client's failure, and shuts the node down if the files have failed.
     pub(super) fn failure(&self, error: ExecuteError, limit: Duration) -> Failure {
         self.exit_if_failed();
+        // A deletion and a stop end a statement as its deadline would.
+        if matches!(error, ExecuteError::Deadline) {
+            if self.handle.upgrade().is_some_and(|it| it.is_deleted()) {
+                return Failure::no_database(self.uuid());
+            } else if self.context.is_stopping.load(Ordering::Relaxed) {
+                return shut_down();
+            }
+        }
         execute_failure(error, self.uuid(), limit)
     }
 
