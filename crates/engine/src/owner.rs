@@ -440,7 +440,7 @@ impl Owner {
             script.create_virtual_tables(self.sql.connection(), rights, control)?;
             script.check_stored_results(self.sql.connection(), control)?;
             if let Some(last) = last_object {
-                self.sql.admit_imported_strings(last)?;
+                self.sql.admit_imported_strings(last, sink)?;
             }
             Ok(ran)
         });

@@ -59,6 +59,16 @@ impl ScriptRenderer {
         self
     }
 
+    fn render(&mut self) {
+        let Some(sum) = &self.sum else { return };
+        self.out.clear();
+        self.out.extend_from_slice(br#"[{"results":[]"#);
+        self.meta.write(&mut self.out, sum);
+        self.out.extend_from_slice(br#","num_queries":"#);
+        json::integer(&mut self.out, self.tally.statements);
+        self.out.extend_from_slice(b"}]");
+    }
+
     /// The finished `result` array.
     pub fn finish(self) -> Rendered {
         Rendered {
@@ -84,6 +94,8 @@ impl ResultSink for ScriptRenderer {
 
     fn double_quoted_string(&mut self, word: &str) {
         self.meta.add_string(word);
+        // An import finds the strings of its views and triggers after its last statement.
+        self.render();
     }
 
     fn cell(&mut self, _: usize, _: ValueRef<'_>) {}
@@ -95,12 +107,7 @@ impl ResultSink for ScriptRenderer {
         };
         self.sum = Some(sum);
         self.tally.add(statistics);
-        self.out.clear();
-        self.out.extend_from_slice(br#"[{"results":[]"#);
-        self.meta.write(&mut self.out, &sum);
-        self.out.extend_from_slice(br#","num_queries":"#);
-        json::integer(&mut self.out, self.tally.statements);
-        self.out.extend_from_slice(b"}]");
+        self.render();
         Ok(())
     }
 

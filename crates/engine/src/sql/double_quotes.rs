@@ -14,7 +14,7 @@ use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
-use self::definitions::{quoted_definitions, strings_of};
+use self::definitions::{quoted_definitions, strings_in, strings_of};
 use self::imported::first_not_imported;
 use super::errors::{error_with_code, failure};
 use super::purpose::creates_table_from_select;
@@ -165,7 +165,7 @@ impl Sql {
             DoubleQuotes::Refused => words.first(),
             DoubleQuotes::Unset | DoubleQuotes::Allowed => is_migration.then(own).flatten(),
             DoubleQuotes::Imported if words.is_empty() || own().is_some() => own(),
-            DoubleQuotes::Imported => quoted_definitions(connection)
+            DoubleQuotes::Imported => quoted_definitions(connection, "main")
                 .and_then(|all| first_not_imported(connection, &all, &words))
                 .map_err(failed)?,
         };
@@ -194,15 +194,20 @@ impl Sql {
     /// SQLite itself refuses to alter a column while one of them does not compile.
     fn find_unknown_name(&self, setting: DoubleQuotes) -> Result<Option<(String, String)>, Code> {
         let connection = &self.connection;
-        let all = quoted_definitions(connection)?;
-        for definition in &all {
-            let words = strings_of(connection, &definition.sql)?.unwrap_or_default();
-            let refused = match setting == DoubleQuotes::Imported {
-                true => first_not_imported(connection, &all, &words)?,
-                false => words.first(),
-            };
-            if let Some(word) = refused {
-                return Ok(Some((word.clone(), format!(" in {}", definition.title))));
+        for database in ["main"]
+            .into_iter()
+            .chain(self.has_temporary.then_some("temp"))
+        {
+            let all = quoted_definitions(connection, database)?;
+            for definition in &all {
+                let words = strings_in(connection, database, &definition.sql)?.unwrap_or_default();
+                let refused = match setting == DoubleQuotes::Imported {
+                    true => first_not_imported(connection, &all, &words)?,
+                    false => words.first(),
+                };
+                if let Some(word) = refused {
+                    return Ok(Some((word.clone(), format!(" in {}", definition.title))));
+                }
             }
         }
         Ok(None)

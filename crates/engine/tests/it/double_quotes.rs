@@ -199,6 +199,22 @@ fn a_name_that_has_lost_its_column_never_becomes_a_string() {
     node.commit("ALTER TABLE p ADD deletedAt; ALTER TABLE q RENAME COLUMN a TO c; INSERT INTO q VALUES (1, 2)");
 }
 
+#[test]
+fn a_name_in_a_temporary_trigger_never_becomes_a_string() {
+    let mut node = Node::new();
+    node.commit("CREATE TABLE p(id); INSERT INTO p VALUES (1); CREATE TABLE q(a, b)");
+    for table in ["q", "own"] {
+        let refused = node.refused(&format!(
+            "CREATE TEMP TABLE own(a, b); CREATE TEMP TRIGGER purge AFTER INSERT ON {table} BEGIN {DELETE}; END;
+             ALTER TABLE q RENAME COLUMN a TO c; INSERT INTO {table} VALUES (1, 2)"
+        ));
+        assert!(
+            refused.starts_with(&format!("{REFUSAL} in trigger purge")),
+            "{refused}"
+        );
+    }
+}
+
 /// The target has the table that the export lacks, but without the column.
 #[test]
 fn a_name_of_a_table_that_is_not_exported_never_becomes_a_string() {

@@ -5,13 +5,11 @@ use std::ffi::CStr;
 use tidemark_protocol::Value;
 use tidemark_protocol::sql::tokens;
 
+use super::to_c_string;
 use crate::ffi::{Code, Connection, Step, refusal, take_double_quoted_strings};
 
-const QUOTED_DEFINITIONS: &CStr =
-    c"SELECT rowid, type || ' ' || name, sql FROM main.sqlite_schema \
-    WHERE type IN ('view', 'trigger') AND instr(sql, '\"') ORDER BY rowid";
 /// Whether a definition has double-quoted strings, which that function puts into single quotes.
-const HAS_STRINGS: &CStr = c"SELECT ?1 <> sqlite_rename_quotefix('main', ?1)";
+const HAS_STRINGS: &CStr = c"SELECT ?1 <> sqlite_rename_quotefix(?2, ?1)";
 
 /// A stored view or trigger.
 pub(super) struct Definition {
@@ -22,9 +20,15 @@ pub(super) struct Definition {
     pub(super) sql: String,
 }
 
-/// Returns the views and triggers that have a double quote.
-pub(super) fn quoted_definitions(connection: &Connection) -> Result<Vec<Definition>, Code> {
-    let mut rows = connection.prepare_internal(QUOTED_DEFINITIONS)?;
+/// Returns the views and triggers of `main` or `temp` that have a double quote.
+pub(super) fn quoted_definitions(
+    connection: &Connection,
+    database: &str,
+) -> Result<Vec<Definition>, Code> {
+    let mut rows = connection.prepare_internal(&to_c_string(&format!(
+        "SELECT rowid, type || ' ' || name, sql FROM {database}.sqlite_schema \
+         WHERE type IN ('view', 'trigger') AND instr(sql, '\"') ORDER BY rowid"
+    )))?;
     let mut all = Vec::new();
     while connection.internally(|| rows.step())? == Step::Row {
         all.push(Definition {
@@ -39,6 +43,15 @@ pub(super) fn quoted_definitions(connection: &Connection) -> Result<Vec<Definiti
 /// Returns the strings of a `CREATE VIEW` or `CREATE TRIGGER`, or `None` if it does not compile.
 /// Other statements have none here.
 pub(super) fn strings_of(connection: &Connection, sql: &str) -> Result<Option<Vec<String>>, Code> {
+    strings_in(connection, "main", sql)
+}
+
+/// Like [`strings_of`], for a definition in this database.
+pub(super) fn strings_in(
+    connection: &Connection,
+    database: &str,
+    sql: &str,
+) -> Result<Option<Vec<String>>, Code> {
     let mut words = tokens(sql).skip_while(|it| !it.is("CREATE"));
     let (create, kind) = (
         words.next(),
@@ -49,7 +62,11 @@ pub(super) fn strings_of(connection: &Connection, sql: &str) -> Result<Option<Ve
         return Ok(Some(Vec::new()));
     };
     // SQLite reports a corrupt database unless the text begins as in its schema.
-    let stored = [Value::Text(format!("CREATE {}", &sql[create.end()..]))];
+    let stored = [
+        format!("CREATE {}", &sql[create.end()..]),
+        database.to_owned(),
+    ]
+    .map(Value::Text);
     let _account = connection.open_account();
     let has_strings = connection.with_internal_functions(|| -> Result<bool, Code> {
         let mut query = connection.prepare_internal(HAS_STRINGS)?;

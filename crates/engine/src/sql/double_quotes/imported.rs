@@ -3,6 +3,7 @@
 
 use data_encoding::HEXLOWER;
 use tidemark_protocol::dump::quote_text;
+use tidemark_protocol::render::ResultSink;
 use tidemark_protocol::sql::{tokens, unquoted};
 
 use super::definitions::{Definition, quoted_definitions, strings_of};
@@ -18,9 +19,14 @@ impl Sql {
         self.internal_integer("SELECT max(rowid) FROM main.sqlite_schema")
     }
 
-    /// Marks the strings of the views and triggers that an import has made after `last_object`.
+    /// Marks the strings of the views and triggers that an import has made after `last_object`,
+    /// and tells the sink of each.
     /// SQLite compiles these anew for each statement that uses them, which would be refused.
-    pub(crate) fn admit_imported_strings(&self, last_object: i64) -> Result<(), RunError> {
+    pub(crate) fn admit_imported_strings(
+        &self,
+        last_object: i64,
+        sink: &mut impl ResultSink,
+    ) -> Result<(), RunError> {
         if !self.is_import()
             || self.last_object().map_err(RunError::Storage)? <= last_object
             || self.double_quotes().map_err(RunError::Storage)?.allows()
@@ -30,9 +36,10 @@ impl Sql {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, 0, "import a view");
         let mut updates = Vec::new();
-        let definitions = quoted_definitions(connection).map_err(failed)?;
+        let definitions = quoted_definitions(connection, "main").map_err(failed)?;
         for Definition { row, sql, .. } in definitions.iter().filter(|it| it.row > last_object) {
             let strings = strings_of(connection, sql).map_err(failed)?;
+            (strings.iter().flatten()).for_each(|it| sink.double_quoted_string(it));
             let marks = String::from_iter(strings.iter().flatten().map(|it| mark(it)));
             if !marks.is_empty() {
                 updates.push(to_c_string(&format!(
