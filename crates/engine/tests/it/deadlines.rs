@@ -251,7 +251,12 @@ fn a_statement_that_is_slow_to_compile_ends_soon_after_the_deadline() {
         + &many(39_000, |it| {
             format!(", UNIQUE(c{}, c{})", it % 1800 + 1, it / 1800 + 1)
         });
+    let list = ", y".repeat(100_000);
+    node.commit(&format!(
+        "CREATE TABLE u(y); CREATE VIEW v AS SELECT 1 IN (y{list}) FROM u"
+    ));
     for sql in [
+        "ALTER TABLE u RENAME COLUMN y TO z".to_owned(),
         format!("CREATE TABLE wide(x{keys})"),
         format!("INSERT INTO t {doubling}"),
     ] {
