@@ -13,7 +13,7 @@ const TABLES: &str = "SELECT name, type FROM sqlite_schema \
     WHERE type IN ('table', 'view') AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name";
 const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
     WHERE sql IS NOT NULL AND (?1 IS NULL OR name = ?1 COLLATE NOCASE OR tbl_name = ?1 COLLATE NOCASE) \
-    ORDER BY tbl_name, type = 'trigger', type = 'index', name";
+    ORDER BY type = 'trigger', tbl_name, type = 'index', name";
 
 impl Interpreter {
     /// Prints the newest state that the session has seen. Without a session, that is the present one.
