@@ -201,13 +201,13 @@ async fn no_token_is_minted_from_rights_that_are_empty_or_misplaced() {
 /// Leaves each of [`MARKS`] in a search index or in the statistics, and in no row.
 const LEAVE_TRACES: [&str; 2] = [
     "CREATE VIRTUAL TABLE f USING fts5(v, content = '', contentless_delete = 1); INSERT INTO f (rowid, v) VALUES (1, 'kept'), (2, 'zebra');
-     CREATE TABLE t (v); CREATE INDEX i ON t (v); INSERT INTO t VALUES ('kept'), ('sample'); ANALYZE t;
+     CREATE TABLE t (v); CREATE INDEX i ON t (v); INSERT INTO t VALUES ('kept'), ('specimen'); ANALYZE t;
      CREATE TABLE p (v F32_BLOB(2)); CREATE INDEX near ON p (libsql_vector_idx(v));
      INSERT INTO p VALUES (vector32('[1, 2]')), (vector32('[2, 1]')), (vector32(CAST('QRS@TUV@' AS BLOB)));
      CREATE VIRTUAL TABLE r USING rtree_i32(id, low, high, +note); INSERT INTO r VALUES (1, 5, 6, 'a'), (2, 0x41424344, 0x41424344, 'b')",
     "DELETE FROM f WHERE rowid = 2; DELETE FROM t WHERE rowid = 2; DELETE FROM p WHERE rowid = 3; DELETE FROM r WHERE id = 2",
 ];
-const MARKS: [&str; 4] = ["zebra", "sample", "QRS@TUV@", "ABCDABCD"];
+const MARKS: [&str; 4] = ["zebra", "specimen", "QRS@TUV@", "ABCDABCD"];
 /// Uses each index, and gives `1 1 1 ok`.
 const SEARCH: &str = "SELECT concat_ws(' ', (SELECT group_concat(rowid) FROM f('kept OR zebra')), (SELECT id FROM vector_top_k('near', '[1, 2]', 1)),
     (SELECT group_concat(id) FROM r WHERE low >= 5), (SELECT * FROM pragma_integrity_check)) AS found";
