@@ -130,7 +130,7 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         let results = import(&mut node, &text);
         assert_eq!(
             results[0]["meta"]["double_quoted_strings"],
-            serde_json::json!(["none", "open"])
+            serde_json::json!(["none", "open", "k"])
         );
         node.commit("INSERT INTO p (id) VALUES (7)");
         assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
