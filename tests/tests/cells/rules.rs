@@ -130,10 +130,9 @@ impl Rule {
     fn sql(self, column: &Column) -> String {
         match (self, column.kind) {
             (Self::MemoryBudget, kind) => {
-                let large = format!(
-                    "SELECT length(max({}''))",
-                    "zeroblob(20000000) || v, ".repeat(40)
-                );
+                // One value exceeds the memory for statements. To fill that by several would take
+                // longer than a live query may run.
+                let large = "SELECT length(zeroblob(67108863) || v)";
                 let insert = if kind == Kind::Query {
                     ""
                 } else {
@@ -688,7 +687,7 @@ async fn replaced_cell() {
 /// A route that runs SQL gets a statement that needs more than the node has. Any other gets a body beyond the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_budget() {
-    let site = Site::start(1, &["--memory=512MiB", "--body-size=64KiB"]).await;
+    let site = Site::start(1, &["--memory=128MiB", "--body-size=64KiB"]).await;
     check(
         Rule::MemoryBudget.subjects(&site, &json!({})).await,
         1,
