@@ -1,7 +1,7 @@
 //! Lists and revokes signed tokens. Both need permission to administer all databases.
 
 use axum::body::Body;
-use serde_json::Value;
+use serde::Deserialize;
 use tidemark_gateway::http::envelope;
 use tidemark_gateway::http::options::RequestOptions;
 use tidemark_protocol::d1::parsed;
@@ -10,6 +10,12 @@ use tidemark_protocol::{Operation, Right};
 use tidemark_router::forwarder::Effect;
 
 use crate::call::{Call, Reply};
+
+/// The part of a request that is checked, but not stored.
+#[derive(Deserialize)]
+struct Whole {
+    token: Option<String>,
+}
 
 /// Lists the revoked tokens from this node's state, which may lag slightly behind the leader's.
 pub(crate) async fn list(call: Call<'_>, _: Body) -> Reply {
@@ -26,8 +32,8 @@ pub(crate) async fn revoke(call: Call<'_>, body: Body) -> Reply {
     let body = gateway.read_body(head, body, &options).await?;
     let token = &RevokedToken::parse(&body.bytes)?;
     gateway.check_identifier(&token.id)?;
-    if let Some(whole) = parsed::<Value>(&body.bytes)?["token"].as_str() {
-        gateway.check_revocable(whole)?;
+    if let Some(whole) = parsed::<Whole>(&body.bytes)?.token {
+        gateway.check_revocable(&whole)?;
     }
     let revoke = |options| async move {
         let () = caller
