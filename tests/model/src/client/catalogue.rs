@@ -96,7 +96,7 @@ impl Client<'_> {
             json!({ "name": name, "template": self.address(template), "cell": self.any_cell() });
         let settings = template.settings.borrow().inherited();
         let request = ApiRequest::post("/tidemark/v1/databases".to_owned(), body);
-        self.add(&name, request, settings, template.newest().image.clone())
+        self.add(&name, request, settings, self.content_of_copy(template))
             .await
             .map(drop)
     }
@@ -142,11 +142,24 @@ impl Client<'_> {
         self.take_in(
             &description,
             settings,
-            template.newest().image.clone(),
+            self.content_of_copy(template),
             sent_ms,
         )
         .await
         .map(drop)
+    }
+
+    /// A copy has none of its template's samples of `ANALYZE`, which changes the costs of its plans.
+    fn content_of_copy(&self, template: &Database) -> Image {
+        let session = self.run.judge.open(&template.newest().image);
+        if !session
+            .names("SELECT name FROM sqlite_schema WHERE name = 'sqlite_stat4'")
+            .is_empty()
+        {
+            let deleted = session.run_script("DELETE FROM sqlite_stat4");
+            deleted.expect("delete the samples");
+        }
+        session.image()
     }
 
     pub(super) async fn branch(&self, parent: &Database) -> Result<(), Violation> {
