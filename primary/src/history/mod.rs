@@ -174,7 +174,7 @@ impl Databases for PastStates {
         {
             return Ok(false);
         }
-        let (regions, own) = (&self.config.regions, &self.config.region);
+        let (regions, own) = (&self.config.regions, &self.config.declared_region());
         match PastStates::jurisdiction(self, database).await {
             Ok(jurisdiction) => Ok(regions.allow(jurisdiction.as_deref(), own)),
             // The database is newer than this voter's catalogue, or an earlier release deleted it without a record.
