@@ -1,6 +1,7 @@
 //! The commands that show tables, the schema, query plans, the bookmark and the node's status.
 
 use tidemark_client::NodeStatus;
+use tidemark_engine::names_in_backticks;
 use tidemark_protocol::table_rights::LISTING;
 
 use super::Interpreter;
@@ -11,7 +12,7 @@ use crate::terminal::Out;
 
 const TABLES: &str = "SELECT name, type FROM sqlite_schema \
     WHERE type IN ('table', 'view') AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name";
-const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
+const SCHEMA: &str = "SELECT type, sql FROM sqlite_schema \
     WHERE sql IS NOT NULL AND (?1 IS NULL OR name = ?1 COLLATE NOCASE OR tbl_name = ?1 COLLATE NOCASE) \
     ORDER BY type = 'trigger', tbl_name, type = 'index', name";
 
@@ -31,15 +32,13 @@ impl Interpreter {
     }
 
     pub(super) async fn tables(&mut self, out: &mut Out<'_>) -> anyhow::Result<()> {
-        // Only a token that is limited to tables gets rows. A node of an earlier release may refuse the PRAGMA.
-        let rights = self.run_internal(self.current_db()?.prepare(LISTING)).await;
-        let result = match rights.ok().filter(|it| !it.rows.is_empty()) {
-            Some(rights) => rights,
-            None => {
-                self.run_internal(self.current_db()?.prepare(TABLES))
-                    .await?
-            }
-        };
+        // Only a token that is limited to tables gets rows.
+        let rights = self.current_db()?.prepare(LISTING);
+        let mut result = self.run_internal(rights).await?;
+        if result.rows.is_empty() {
+            let tables = self.current_db()?.prepare(TABLES);
+            result = self.run_internal(tables).await?;
+        }
         let table = render::table(Some(&result.columns), &result.rows);
         writeln!(out, "{}", output::render_table(table))?;
         Ok(())
@@ -51,8 +50,14 @@ impl Interpreter {
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let query = self.current_db()?.prepare(SCHEMA).bind(name);
-        let schema = self.run_internal(query).await?.typed::<String>()?;
-        for sql in schema.rows {
+        let schema = self.run_internal(query).await?;
+        let setting = self.current_db()?.prepare("PRAGMA double_quoted_strings");
+        let allows_strings = self.run_internal(setting).await?.typed::<i64>()?.rows == [1];
+        for (kind, mut sql) in schema.typed::<(String, String)>()?.rows {
+            // An import of this text would take the name of a missing column for a string.
+            if !allows_strings && ["view", "trigger"].contains(&kind.as_str()) {
+                sql = names_in_backticks(&sql);
+            }
             writeln!(out, "{};", terminal::escape(&sql))?;
         }
         Ok(())

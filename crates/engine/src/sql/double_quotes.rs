@@ -16,6 +16,7 @@ use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
 use self::definitions::{quoted_definitions, strings_in, strings_of};
 use self::imported::first_not_imported;
+pub use self::imported::names_in_backticks;
 use super::errors::{error_with_code, failure};
 use super::purpose::creates_table_from_select;
 use super::run::Run;
@@ -178,16 +179,9 @@ impl Sql {
         };
         let remedy = match self.work {
             Work::Migration => "begin the migration with",
-            _ if is_definition => "import the SQL as a file, or run",
             Work::Ordinary | Work::SchemaChange | Work::Revert => "run",
         };
-        // The message begins like SQLite's own.
-        let message = format!(
-            "no such column: \"{word}\"{place} - should this be a string literal in single-quotes? If it is meant as a column, correct the \
-             name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
-             {remedy} PRAGMA double_quoted_strings = ON"
-        );
-        Err(error_with_code(message, Code(Code::ERROR), statement))
+        Err(unknown_name(&word, &place, remedy, statement))
     }
 
     /// Returns a refused string of a stored view or trigger, and the words that say where it is.
@@ -235,6 +229,16 @@ impl Sql {
         prepared.facts_mut().double_quoted = words;
         self.check_double_quotes(prepared, statement, run)
     }
+}
+
+/// Returns the refusal of a word. Its message begins like SQLite's own.
+fn unknown_name(word: &str, place: &str, remedy: &str, statement: usize) -> RunError {
+    let message = format!(
+        "no such column: \"{word}\"{place} - should this be a string literal in single-quotes? If it is meant as a column, correct the \
+         name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
+         {remedy} PRAGMA double_quoted_strings = ON"
+    );
+    error_with_code(message, Code(Code::ERROR), statement)
 }
 
 /// Whether a statement inserts the rows of a query.

@@ -162,7 +162,8 @@ fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
         node.commit("VACUUM");
         import(
             &mut node,
-            r#"CREATE VIEW second AS SELECT "it's */" || k FROM named;"#,
+            r#"CREATE TABLE own(x); INSERT INTO own VALUES ('k');
+               CREATE VIEW second AS SELECT "it's */" || x FROM own;"#,
         );
         assert_eq!(node.read("SELECT * FROM second").1.text(), "it's */k");
         node.commit(r#"CREATE VIEW sound AS SELECT "id", 'it''s' FROM "early" "#);
@@ -228,6 +229,31 @@ fn a_name_of_a_table_that_is_not_exported_never_becomes_a_string() {
         import(&mut target, &export(&node, tables));
         let refused = target.refused("INSERT INTO q VALUES (1)");
         assert!(refused.contains("no such column: deletedAt"), "{refused}");
+    }
+}
+
+/// The target already has the export's table, but without the column.
+#[test]
+fn a_name_of_a_table_that_an_import_does_not_bring_never_becomes_a_string() {
+    let trigger = format!("CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END;");
+    let mut source = Node::new();
+    source.commit(&format!(
+        "CREATE TABLE IF NOT EXISTS \"p\"(id, deletedAt); CREATE TABLE q(a); {trigger}"
+    ));
+    let through_view = r#"CREATE VIEW whole AS SELECT * FROM [P];
+        CREATE VIEW gone AS SELECT * FROM whole WHERE "deletedAt" IS NOT NULL;"#;
+    for sql in [
+        export(&source, &[]),
+        format!("CREATE TABLE q(a); {trigger}"),
+        through_view.to_owned(),
+    ] {
+        let mut target = Node::new();
+        target.commit("CREATE TABLE p(id); INSERT INTO p VALUES (1)");
+        let error = try_import(&mut target, &sql).unwrap_err().to_string();
+        assert!(error.contains(REFUSAL) && error.contains(ALLOW), "{error}");
+        let objects = target.read("SELECT count(*) FROM sqlite_schema").1;
+        assert_eq!(objects.integer(), 1);
+        import(&mut target, &format!("{ALLOW}; {through_view}"));
     }
 }
 

@@ -69,6 +69,22 @@ async fn a_misspelt_column_is_refused_until_the_database_allows_strings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_misspelt_column_stays_a_name_in_the_schema_that_the_shell_prints() {
+    let cluster = with_table().await;
+    let node = &cluster.replicas[0];
+    let trigger = r#"CREATE TRIGGER purge AFTER INSERT ON p BEGIN DELETE FROM p WHERE "deletedAt" IS NOT NULL; END;"#;
+    shell(node, true, "shop", &[trigger]).await;
+    let folder = tempfile::tempdir().expect("make a directory");
+    let file = folder.path().join("schema.sql");
+    std::fs::write(&file, shell(node, true, "shop", &[".schema"]).await).expect("write");
+    tidemark(node, true, &["db", "create", "copy"]).await;
+    let path = file.to_str().expect("text");
+    tidemark(node, true, &["import", "copy", path]).await;
+    let said = shell(node, false, "copy", &["INSERT INTO p VALUES (1, NULL);"]).await;
+    assert!(said.contains("no such column: deletedAt"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_shell_says_how_long_a_temporary_table_lasts() {
     let cluster = with_table().await;
     let node = &cluster.replicas[0];
