@@ -40,11 +40,14 @@ use std::time::Duration;
 use tidemark_differential::{Comparison, Settings};
 use tidemark_tests::{Cells, Seed, node_program};
 
+/// Some statements take seconds in a development build, and only their answers are compared.
+const PATIENT: [&str; 2] = ["--statements-deadline", "2m"];
+
 #[test]
 fn every_path_answers_as_a_plain_libsql_connection() {
     let program = node_program().to_owned();
     let runtime = tokio::runtime::Runtime::new().expect("start a runtime");
-    let mut cells = runtime.block_on(Cells::start(&program, &[("ENAM", 1)]));
+    let mut cells = runtime.block_on(Cells::with_flags(&program, &[("ENAM", 1)], &PATIENT));
     runtime.block_on(cells.add_replica("APAC", 0, &[]));
     let mut settings = Settings {
         program: program.into(),
@@ -87,7 +90,7 @@ async fn generated_sql_gets_the_rows_of_the_current_sqlite() {
 
 async fn node_and_sqlite() -> Option<(Cells, Comparison)> {
     let python = python::with("../../differential/requirements.txt").await?;
-    let cells = Cells::start(node_program(), &[("ENAM", 1)]).await;
+    let cells = Cells::with_flags(node_program(), &[("ENAM", 1)], &PATIENT).await;
     let comparison = Comparison::new(node_program().as_ref(), cells.voters[0][0].url(), python);
     Some((cells, comparison.expect("make a client")))
 }

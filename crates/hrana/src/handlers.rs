@@ -122,7 +122,8 @@ pub(crate) async fn run(
     let work = async {
         let path = path.map_err(|rejection| malformed(&rejection.body_text()))?;
         let name = database(path.map(|Path(name)| name), &head)?;
-        let options = RequestOptions::read(&head.headers)?;
+        let time = gateway.admission.limits().statements_deadline;
+        let options = RequestOptions::read_within(time, &head.headers)?;
         let body = gateway.read_body(&head, body, &options).await?;
         let (baton, work) = match form {
             Form::Pipeline => {

@@ -41,7 +41,9 @@ impl Client {
             baton,
             work,
         };
-        let run = async { job.run(&RequestOptions::read(&head.headers)?).await };
+        let time = gateway.admission.limits().statements_deadline;
+        let options = RequestOptions::read_within(time, &head.headers);
+        let run = async { job.run(&options?).await };
         let refuse = |failure: &_| Reply::Http(of_request(failure));
         let reply = gateway.answer_as(refuse, caller, head, run).await;
         // The request may have used the transaction, so forbid restarting it unless the response's baton allows that.

@@ -85,7 +85,7 @@ impl Shell {
 
     fn start(&self) -> anyhow::Result<Process> {
         let mut command = self.database.command("shell");
-        command.args(["--json", "--session", "primary"]);
+        command.args(["--json", "--session", "primary", "--deadline", "2m"]);
         let mut child = command.stdin(Stdio::piped()).spawn()?;
         Ok(Process {
             input: child.stdin.take().context("the shell has no input")?,

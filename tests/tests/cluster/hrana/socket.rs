@@ -2,14 +2,15 @@
 
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
-use tidemark_tests::{Node, wait};
+use tidemark_tests::{Cluster, Node, wait};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
-use super::wire::{pipeline, with_shop};
+use super::wire::{self, pipeline, with_shop};
+use crate::node_program;
 
 pub(super) struct Socket(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
@@ -74,6 +75,28 @@ fn of_stream(kind: &str, stream: u32) -> Value {
 
 pub(super) fn execute(sql: &str) -> Value {
     json!({ "type": "execute", "stream_id": 0, "stmt": { "sql": sql } })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statements_have_the_deadline_of_the_node_on_a_socket_and_over_http() {
+    let cluster = Cluster::with_flags(node_program(), &[], &["--statements-deadline", "2s"]).await;
+    let node = &cluster.primary;
+    node.api().create("shop").await;
+    let endless =
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
+    let on_socket = Socket::open(node).await.ask(&[execute(endless)]).await;
+    let over_http = pipeline(node, &Value::Null, &json!([wire::execute(endless)])).await;
+    for answer in [&on_socket[0], &over_http["results"][0]] {
+        let message = answer["error"]["message"].as_str().expect("an error");
+        let (_, rest) = message.split_once("deadline of ").expect("a deadline");
+        let (time, _) = rest.split_once(';').expect("its time");
+        // The message names the time that was left when the statement began.
+        let seconds = time.strip_suffix('s').and_then(|it| it.parse::<f64>().ok());
+        assert!(
+            time.ends_with("ms") || seconds.is_some_and(|it| it <= 2.0),
+            "{message}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
