@@ -92,9 +92,9 @@ pub(crate) enum RpcError {
     /// The message is damaged, or of another version.
     #[error("a voter's message cannot be read")]
     Message(#[source] io::Error),
-    /// This node has no disk space for the entries.
-    #[error("this voter's disk is full")]
-    Full,
+    /// An append came as a single message, which only releases before 0.4.0 send.
+    #[error("the leader's release is too old")]
+    OlderLeader,
     /// Consensus has stopped on this node.
     #[error("consensus has stopped")]
     Stopped,

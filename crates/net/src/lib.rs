@@ -15,6 +15,7 @@ mod listen;
 mod monitored_stream;
 mod movable_stream;
 mod node_certificates;
+mod older_node;
 mod peer;
 mod secret;
 mod tls;
@@ -28,6 +29,7 @@ pub use listen::Listen;
 pub use monitored_stream::{BUFFERED_BYTES, SILENCE_MAX};
 pub use movable_stream::MovableStream;
 pub use node_certificates::require_certificate;
+pub use older_node::refuse_older_node;
 pub use peer::{PeerClient, PeerHttpError, PeerRequest, REGION_CONNECT_TIMEOUT};
 pub use secret::{AuthorizedPeer, ClusterSecret, ClusterSecretError};
 pub use tls::{

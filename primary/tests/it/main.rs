@@ -18,6 +18,7 @@ mod interactive;
 mod large;
 mod layers;
 mod leases;
+mod older_nodes;
 mod regions;
 mod releases;
 mod repair;

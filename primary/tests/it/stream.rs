@@ -38,14 +38,14 @@ struct Follower {
 }
 
 impl Follower {
-    /// Connects as a replica. `words` lists the protocol features that it supports.
+    /// Connects as a replica. `words` lists its optional features.
     async fn connect(address: SocketAddr, node: u64, words: &str) -> Self {
         let mut upgrade = format!("ws://{address}{STREAM_PATH}")
             .into_client_request()
             .unwrap();
         let secret = "Bearer secret".parse().unwrap();
         upgrade.headers_mut().insert("authorization", secret);
-        let words = words.parse().unwrap();
+        let words = format!("restrictions,{words}").parse().unwrap();
         upgrade.headers_mut().insert(STREAM, words);
         let socket = TcpStream::connect(address).await.unwrap();
         let shaken = tokio_tungstenite::client_async(upgrade, socket).await;

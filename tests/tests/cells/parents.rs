@@ -307,7 +307,7 @@ async fn parent_that_has_missed_a_move_feeds_the_new_copy_and_lists_only_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_refuses_replicas_of_one_cell_or_of_another_and_too_many_children() {
+async fn leader_refuses_replicas_of_another_cell_and_too_many_children() {
     let mut cluster = Cells::start(node_program(), &[("ENAM", 1)]).await;
     let address = cluster.voters[0][0].address();
     let connect = async |words: &str, cell: &str| {
@@ -315,7 +315,8 @@ async fn leader_refuses_replicas_of_one_cell_or_of_another_and_too_many_children
             .into_client_request()
             .expect("a URL");
         let bearer = format!("Bearer {}", Cells::SECRET);
-        for (name, value) in [("authorization", &*bearer), (STREAM, words), (CELL, cell)] {
+        let words = format!("restrictions, {words}");
+        for (name, value) in [("authorization", &*bearer), (STREAM, &*words), (CELL, cell)] {
             request
                 .headers_mut()
                 .insert(name, value.parse().expect("ASCII"));
@@ -326,9 +327,8 @@ async fn leader_refuses_replicas_of_one_cell_or_of_another_and_too_many_children
             shaken => Ok(shaken.expect("a handshake")),
         }
     };
-    assert_eq!(connect("voters", "0").await.err(), None);
+    assert_eq!(connect("cells", "0").await.err(), None);
     cluster.add_cell("WEUR", 1, &[]).await;
-    assert_eq!(connect("voters", "0").await.err(), Some(409));
     assert_eq!(connect("cells", "1").await.err(), Some(409));
 
     let mut children = Vec::new();

@@ -145,14 +145,14 @@ async fn forward_messages(
 }
 
 /// Answers a leader's appends until it disconnects or an append fails.
-pub(crate) async fn serve(consensus: Consensus, socket: WebSocket, has_late_commits: bool) {
+pub(crate) async fn serve(consensus: Consensus, socket: WebSocket) {
     let (mut sink, mut source) = socket.split();
     let (requests, incoming) = mpsc::channel(READ_AHEAD);
     let incoming = stream::unfold(incoming, |mut incoming| async move {
         let message: Bytes = incoming.recv().await?;
         Some((message, incoming))
     });
-    let mut answers = pin!(consensus.handle_appends(incoming, has_late_commits));
+    let mut answers = pin!(consensus.handle_appends(incoming));
     let read = async {
         loop {
             let message = match timeout(IDLE_TIMEOUT, source.next()).await {
@@ -182,7 +182,7 @@ pub(crate) async fn serve(consensus: Consensus, socket: WebSocket, has_late_comm
                     tracing::warn!(error, "a voter sent a message that is not understood");
                     break;
                 }
-                Err(RpcError::Stopped | RpcError::Full) => break,
+                Err(RpcError::Stopped | RpcError::OlderLeader) => break,
             };
             let sent = timeout(SEND_TIMEOUT, sink.send(ws::Message::Binary(answer)));
             if !matches!(sent.await, Ok(Ok(()))) {

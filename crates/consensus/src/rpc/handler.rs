@@ -19,12 +19,7 @@ impl Consensus {
         let raft = &self.inner.raft;
         let stopped = |_fatal: RaftError<Cell>| RpcError::Stopped;
         let answer = match Request::decode(request).map_err(RpcError::Message)? {
-            Request::Append(append) if !self.has_room_for(&append.entries) => {
-                return Err(RpcError::Full);
-            }
-            Request::Append(append) => {
-                Response::Append(raft.append_entries(append).await.map_err(stopped)?.into())
-            }
+            Request::Append(_) => return Err(RpcError::OlderLeader),
             Request::Vote(candidacy) => {
                 let held = self.inner.inspect_state(|state| *state.vote_ref()).await;
                 let request = candidacy.into_request(held.map_err(|_| RpcError::Stopped)?);
@@ -49,12 +44,10 @@ impl Consensus {
     }
 
     /// Handles the appends that arrive on a [`crate::Channel`], in order. The responses end with the requests, after the
-    /// first append that is refused, or before the first for which the disk has no room. `has_late_commits` says whether the leader
-    /// understands [`AppendResponse::CommitMayWait`].
+    /// first append that is refused, or before the first for which the disk has no room.
     pub(crate) fn handle_appends(
         &self,
         requests: impl Stream<Item = Bytes> + Send + 'static,
-        has_late_commits: bool,
     ) -> impl Stream<Item = Result<Bytes, RpcError>> + Send + 'static {
         let unreadable = Arc::new(OnceLock::new());
         let (found, consensus) = (Arc::clone(&unreadable), self.clone());
@@ -75,7 +68,7 @@ impl Consensus {
         let inner = self.inner.clone();
         let answers = self.inner.raft.stream_append(appends).map(move |appended| {
             let answer = match appended.map_err(|_fatal| RpcError::Stopped)? {
-                Ok(upto) if has_late_commits && inner.last_session.lets_commits_wait() => {
+                Ok(upto) if inner.last_session.lets_commits_wait() => {
                     AppendResponse::CommitMayWait(upto)
                 }
                 appended => appended.into(),

@@ -4,7 +4,7 @@
 //! the next append comes first. That only delays when the follower applies the entries. They are on its disk already.
 //!
 //! A read with a bookmark would wait for the held message. So the follower decides: each of its answers says whether the next commit
-//! may wait, and it says no while clients' sessions use it. An earlier release never says yes, and is never told of the choice.
+//! may wait, and it says no while clients' sessions use it.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::Consensus;
 
 /// The header and value with which a leader says that it understands the follower's choice.
+/// Every leader since 0.5.0 sends it, and one without it is refused.
 pub(crate) const LATE_COMMITS_HEADER: (&str, &str) = ("tidemark-late-commits", "1");
 /// How long the leader holds a commit index back. Tokio's timer adds up to a millisecond.
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(1);

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use tidemark_host::eager::eager;
-use tidemark_net::{AuthorizedPeer, BodyError, read_body};
+use tidemark_net::{AuthorizedPeer, BodyError, read_body, refuse_older_node};
 use tidemark_protocol::with_causes;
 
 use super::append_socket::{self, APPEND_PATH, DELTAS_HEADER};
@@ -52,7 +52,8 @@ async fn raft(State(consensus): State<Consensus>, body: Body) -> Response {
             );
             (StatusCode::BAD_REQUEST, error.to_string()).into_response()
         }
-        Err(error @ (RpcError::Stopped | RpcError::Full)) => {
+        Err(RpcError::OlderLeader) => refuse_older_node("leader"),
+        Err(error @ RpcError::Stopped) => {
             (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response()
         }
     }
@@ -66,8 +67,8 @@ async fn appends(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let (name, value) = LATE_COMMITS_HEADER;
-    let has_late_commits = headers.get(name).is_some_and(|it| it == value);
     match upgrade {
+        Ok(_) if headers.get(name).is_none_or(|it| it != value) => refuse_older_node("leader"),
         Ok(upgrade) => {
             let accepted = upgrade
                 .read_buffer_size(READ_BUFFER_BYTES)
@@ -77,7 +78,7 @@ async fn appends(
                     let runtime = consensus.inner.runtime.clone();
                     let served = async move {
                         tokio::select! {
-                            () = append_socket::serve(consensus, socket, has_late_commits) => {}
+                            () = append_socket::serve(consensus, socket) => {}
                             // The connection's secret is no longer accepted. The leader reconnects with the current one.
                             () = admitted.revoked() => {}
                         }

@@ -15,6 +15,7 @@ use super::append_pipeline::peer;
 use super::harness::*;
 use super::network::*;
 use crate::Channel;
+use crate::error::RpcError;
 use crate::rpc::late_commit::COMMIT_DELAY;
 use crate::rpc::message::{AppendResponse, Request, Response};
 use crate::types::{Cell, CellEntry, CellVote, CommittedLeaderId, LogId};
@@ -101,13 +102,13 @@ async fn other_followers_get_each_commit_index_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_lets_commits_wait_unless_it_has_sessions_or_an_older_leader() {
+async fn a_follower_lets_commits_wait_unless_it_has_sessions() {
     let root = TempDir::new().unwrap();
     let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
     commit(&network, 1).await;
     let (node, _, term) = network.leader().await;
     let follower = network.voter(*recorders.keys().find(|it| **it != node).unwrap());
-    let may_wait = async |has_late_commits| {
+    let may_wait = async || {
         let heartbeat = Request::Append(AppendEntriesRequest {
             vote: CellVote::new_committed(term.0, node.0),
             prev_log_id: None,
@@ -115,7 +116,7 @@ async fn a_follower_lets_commits_wait_unless_it_has_sessions_or_an_older_leader(
             leader_commit: None,
         });
         let requests = stream::iter([heartbeat.encode().unwrap()]);
-        let mut answers = follower.handle_appends(requests, has_late_commits).boxed();
+        let mut answers = follower.handle_appends(requests).boxed();
         let answer = answers.next().await.unwrap().unwrap();
         let answer = Response::decode(&answer).unwrap();
         let is_plain = matches!(answer, Response::Append(AppendResponse::PartialSuccess(_)));
@@ -123,9 +124,27 @@ async fn a_follower_lets_commits_wait_unless_it_has_sessions_or_an_older_leader(
         assert!(is_plain || may_wait, "{answer:?}");
         may_wait
     };
-    assert!(may_wait(true).await);
-    assert!(!may_wait(false).await);
+    assert!(may_wait().await);
     follower.note_session();
-    assert!(!may_wait(true).await);
+    assert!(!may_wait().await);
+    stop(&network).await;
+}
+
+/// Leaders before 0.4.0 post their heartbeats, which would keep this voter from an election.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_outside_the_socket_is_refused_as_that_of_an_older_leader() {
+    let root = TempDir::new().unwrap();
+    let (network, recorders) = cell_with(3, root.path(), without_timeouts).await;
+    commit(&network, 1).await;
+    let (node, _, term) = network.leader().await;
+    let follower = network.voter(*recorders.keys().find(|it| **it != node).unwrap());
+    let heartbeat = Request::Append(AppendEntriesRequest {
+        vote: CellVote::new_committed(term.0, node.0),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    });
+    let answer = follower.handle_message(&heartbeat.encode().unwrap()).await;
+    assert!(matches!(answer, Err(RpcError::OlderLeader)), "{answer:?}");
     stop(&network).await;
 }

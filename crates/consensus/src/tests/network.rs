@@ -127,7 +127,7 @@ impl Transport for TestTransport {
         let encoder = Arc::downgrade(&owned);
         tokio::spawn(async move {
             let _owned = owned;
-            let mut appended = pin!(voter.handle_appends(incoming, true));
+            let mut appended = pin!(voter.handle_appends(incoming));
             let mut held = network.0.hold_answers.subscribe();
             while let Some(Ok(answer)) = appended.next().await {
                 held.wait_for(|held| !held).await.unwrap();

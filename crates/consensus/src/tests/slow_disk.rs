@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 use tidemark_host::{DiskPath, Flush, SlowDisk, TempDir};
 use tidemark_protocol::{NodeId, Term};
@@ -154,14 +155,13 @@ async fn a_heartbeat_is_answered_once_the_entry_that_it_names_is_on_disk() {
         });
         let follower = hanging.follower.clone();
         async move {
-            let answer = follower
-                .handle_message(&append.encode().unwrap())
-                .await
-                .unwrap();
+            let requests = stream::iter([append.encode().unwrap()]);
+            let mut answers = follower.handle_appends(requests).boxed();
+            let answer = answers.next().await.unwrap().unwrap();
             Response::decode(&answer).unwrap()
         }
     };
-    let is_success = |answer| matches!(answer, Response::Append(AppendResponse::PartialSuccess(_)));
+    let is_success = |answer| matches!(answer, Response::Append(AppendResponse::CommitMayWait(_)));
 
     let known = timeout(DEADLINE, heartbeat(hanging.on_disk)).await;
     assert!(is_success(known.unwrap()));

@@ -38,10 +38,6 @@ pub(crate) enum ShipError {
     #[error("the secret that the replica has shown counts no more")]
     Expelled,
     #[error(
-        "the cluster has several cells, and the replica's version knows only one: upgrade the replica"
-    )]
-    OneCell,
-    #[error(
         "the replica is new, and the cell could not record it within {limit:?}: check that the voters have a majority and free disk space"
     )]
     Unrecorded { limit: Duration },

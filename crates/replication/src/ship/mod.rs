@@ -32,14 +32,13 @@ use prometheus_client::registry::Registry;
 use tidemark_catalogue::epoch_ends::AncestryQuery;
 use tidemark_host::Threads;
 use tidemark_host::budget::{Holder, Pool};
-use tidemark_net::AuthorizedPeer;
+use tidemark_net::{AuthorizedPeer, refuse_older_node};
 use tidemark_protocol::headers::{ADVERTISED, CELL, HOLDS, SOURCE, STREAM};
 use tidemark_protocol::placement::CellId;
 use tidemark_protocol::{ClusterId, Feature, LocalId, NodeId, Region, Regions};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::error::ShipError;
 pub use self::image_sender::{ImageError, ImageSender};
 pub use self::jurisdictions::Jurisdictions;
 pub use self::metrics::Metrics as ShipperMetrics;
@@ -168,8 +167,10 @@ impl Shipper {
             );
             return (StatusCode::CONFLICT, text).into_response();
         }
-        if !Feature::Cells.is_in(features) && self.jurisdictions.cell().is_some() {
-            return (StatusCode::CONFLICT, ShipError::OneCell.to_string()).into_response();
+        // The connection for a lease has the same words in 0.4.0 as in later releases.
+        let is_for_lease = Feature::ReadLeases.is_in(features) && !self.is_parent;
+        if !is_for_lease && !Feature::Restrictions.is_in(features) {
+            return refuse_older_node("replica");
         }
         let orphan = Feature::Parents
             .is_in(features)
@@ -187,7 +188,6 @@ impl Shipper {
             wants_voters: Feature::VoterLists.is_in(features),
             packed: Feature::Compression.is_in(features),
             resumes: Feature::ResumableImages.is_in(features),
-            wants_restrictions: Feature::Restrictions.is_in(features),
             _orphan: orphan,
         };
         let mut offered = vec![Feature::Probes, Feature::ResumableImages, Feature::Children];
@@ -195,7 +195,7 @@ impl Shipper {
         let upgrade = upgrade
             .max_message_size(REPLICA_MESSAGE_BYTES_MAX)
             .max_frame_size(REPLICA_MESSAGE_BYTES_MAX);
-        let mut response = if Feature::ReadLeases.is_in(features) && !self.is_parent {
+        let mut response = if is_for_lease {
             let (term, admitted) = (introduction.term, request.admitted);
             let upgrade = upgrade.read_buffer_size(READ_BUFFER_BYTES);
             upgrade.on_upgrade(move |socket| lease_connection::serve(self, term, admitted, socket))

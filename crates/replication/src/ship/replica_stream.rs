@@ -64,7 +64,6 @@ pub(crate) struct Request {
     pub(crate) admitted: AuthorizedPeer,
     pub(crate) url: Option<String>,
     pub(crate) wants_voters: bool,
-    pub(crate) wants_restrictions: bool,
     /// Whether the replica accepts compressed messages.
     pub(crate) packed: bool,
     /// Whether the replica accepts an image's pages before `ImageBegin`.
@@ -151,8 +150,8 @@ struct ReplicaStream<'a> {
     probe: Option<Probe<'a>>,
     /// The list of voters last sent, or `None` if the replica did not request such lists.
     voters_sent: Option<Vec<(NodeId, String)>>,
-    /// The revoked tokens last sent, or `None` if the replica takes neither those nor restrictions.
-    revoked_sent: Option<Revocations>,
+    /// The revoked tokens last sent.
+    revoked_sent: Revocations,
     restricted_sent: HashMap<LocalId, Restricted>,
     /// Heartbeats sent since the replica's last message.
     unanswered: u32,
@@ -216,7 +215,7 @@ impl<'a> ReplicaStream<'a> {
             next_probe: None,
             probe: None,
             voters_sent: request.wants_voters.then(Vec::new),
-            revoked_sent: request.wants_restrictions.then(Revocations::default),
+            revoked_sent: Revocations::default(),
             restricted_sent: HashMap::new(),
             unanswered: 0,
         };
@@ -322,11 +321,8 @@ impl<'a> ReplicaStream<'a> {
 
     /// Sends the revocations and a database's restrictions if they have changed. Call this after choosing the state to send next.
     async fn send_restrictions(&mut self, database: LocalId) -> Result<(), ShipError> {
-        let Some(sent) = &mut self.revoked_sent else {
-            return Ok(());
-        };
         let (tokens, restricted) = self.shipper.source.restrictions(database);
-        if std::mem::replace(sent, Arc::clone(&tokens)) != tokens {
+        if std::mem::replace(&mut self.revoked_sent, Arc::clone(&tokens)) != tokens {
             self.sender.send(SourceMessage::Revoked { tokens }).await?;
         }
         if let Some(restricted) = restricted
