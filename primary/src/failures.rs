@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use tidemark_engine::{EngineError, ReadError};
 use tidemark_host::Deadline;
-use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, with_causes};
+use tidemark_protocol::{DatabaseId, Failure, FailureKind, RequestId, rounded_limit, with_causes};
 
 /// A request ran out of time and had no effect.
 pub(crate) fn timed_out(limit: Duration) -> Failure {
+    let limit = rounded_limit(limit);
     Failure::new(
         FailureKind::Deadline,
         format!("the statements did not end within the deadline of {limit:?}; nothing happened"),
@@ -51,6 +52,7 @@ pub(crate) fn read_failure(error: ReadError, database: DatabaseId, limit: Durati
         ReadError::Sql(error) => error.into(),
         ReadError::Answer(limit) => limit.into(),
         ReadError::Deadline => timed_out(limit),
+        ReadError::Deleted => Failure::no_database(database),
         error @ ReadError::Busy { .. } => {
             Failure::overloaded(error.to_string()).retry_after(Duration::from_secs(1))
         }

@@ -238,6 +238,13 @@ impl Failure {
     }
 }
 
+/// Rounds a time limit up for a message. A request's limit is what was left of it on arrival.
+pub fn rounded_limit(limit: Duration) -> Duration {
+    let step_ms = if limit.as_secs() == 0 { 1 } else { 10 };
+    let ms = limit.as_nanos().div_ceil(step_ms * 1_000_000) * step_ms;
+    u64::try_from(ms).map_or(limit, Duration::from_millis)
+}
+
 /// An error and its causes as one sentence, with colons between them.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
@@ -250,4 +257,18 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
                 false => format!("{text}: {cause}"),
             }
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_in_a_message_is_rounded() {
+        let text = |nanos| format!("{:?}", rounded_limit(Duration::from_nanos(nanos)));
+        assert_eq!(text(9_999_522_174), "10s");
+        assert_eq!(text(1_250_000_000), "1.25s");
+        assert_eq!(text(154_300_000), "155ms");
+        assert_eq!(rounded_limit(Duration::MAX), Duration::MAX);
+    }
 }

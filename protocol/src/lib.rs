@@ -67,7 +67,7 @@ pub use catalogue::CatalogueEntry;
 pub use compact_map::CompactMap;
 pub use connection_state::ConnectionState;
 pub use contract::{Delivered, Freshness, OnMiss, ReadContract, Why};
-pub use error::{Cause, Failure, FailureKind, with_causes};
+pub use error::{Cause, Failure, FailureKind, rounded_limit, with_causes};
 pub use feature::Feature;
 pub use id::{
     ClusterId, DatabaseId, Incarnation, IncarnationError, LocalId, NodeId, Region, RequestId, Term,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use tidemark_engine::{ExportError, ReadError};
 use tidemark_protocol::dump::{DumpOptions, DumpOutput};
-use tidemark_protocol::{Bookmark, Call, DatabaseId, Exported, Failure, FailureKind};
+use tidemark_protocol::{
+    Bookmark, Call, DatabaseId, Exported, Failure, FailureKind, rounded_limit,
+};
 use tidemark_replication::read::{export_failure, export_permit};
 use tokio::time::{Instant, timeout_at};
 
@@ -42,6 +44,7 @@ pub(crate) async fn export(
         return Err(Failure::new(FailureKind::Damaged, text));
     };
     let late = || {
+        let limit = rounded_limit(limit);
         let text = format!("the export did not end within the deadline of {limit:?}");
         Failure::new(FailureKind::Deadline, text)
     };

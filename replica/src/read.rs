@@ -18,7 +18,7 @@ use tidemark_host::budget::Holder;
 use tidemark_protocol::node::Answer;
 use tidemark_protocol::{
     Bookmark, BookmarkError, Delivered, Epoch, Execute, Executed, Failure, FailureKind, Freshness,
-    LocalId, OnMiss, Position, Seq, Why,
+    LocalId, OnMiss, Position, Seq, Why, rounded_limit,
 };
 use tidemark_replication::read::{self, Declined, LocalCopy, Readers, Ready, Target};
 use tokio::time::{sleep_until, timeout_at};
@@ -202,10 +202,11 @@ impl LocalCopy for ReplicaCopy<'_> {
             }
             ReadError::Answer(limit) => return Declined::Fail((*limit).into()),
             ReadError::Deadline | ReadError::Budget { .. } => {
-                let limit = request.time_max();
+                let limit = rounded_limit(request.time_max());
                 let message = format!("the read did not end within the deadline of {limit:?}");
                 return Failure::new(FailureKind::Deadline, message).into();
             }
+            ReadError::Deleted => return Failure::no_database(request.database).into(),
             ReadError::Busy { .. } => FailureKind::Overloaded,
             ReadError::Damaged { .. } => {
                 self.copy.send(Command::Verify);

@@ -143,6 +143,9 @@ pub enum ReadError {
     Budget { steps_max: u64 },
     #[error("the deadline passed while statements were running")]
     Deadline,
+    /// See [`Database::end_reads`](crate::Database::end_reads).
+    #[error("the database was deleted")]
+    Deleted,
     /// No reader became free by the deadline, or the read queue is full. Starts with D1's message, which clients match on.
     #[error(
         "D1 DB is overloaded. Requests queued for too long. All {readers_max} readers of the database were busy \
@@ -162,6 +165,9 @@ pub enum ReadError {
 pub enum PlanError {
     #[error("no such table: {table}: SQLITE_ERROR")]
     NoTable { table: String },
+    /// A shadow table was asked for without the table that it belongs to.
+    #[error("{table} is a part of the search index of {owner}: export {owner} instead")]
+    ShadowTable { table: String, owner: String },
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -22,7 +22,8 @@ use tidemark_host::Deadline;
 use tidemark_protocol::dump::DumpOutput;
 use tidemark_protocol::embedded::{Generations, PullResult, PullTarget};
 use tidemark_protocol::{
-    Call, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term, Transaction,
+    Call, DatabaseId, Failure, FailureKind, LocalId, PAGE_SIZE, PageNo, Position, Term,
+    Transaction, rounded_limit,
 };
 use tidemark_replication::After;
 use tidemark_replication::embedded::{PageLog, Reply, first_generation};
@@ -346,6 +347,7 @@ fn traces_remain(mut failure: Failure) -> Failure {
 }
 
 pub(crate) fn pull_timed_out(limit: Duration) -> Failure {
+    let limit = rounded_limit(limit);
     let text = format!("the pages were not read within the deadline of {limit:?}");
     Failure::new(FailureKind::Deadline, text)
 }

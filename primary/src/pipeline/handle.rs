@@ -302,6 +302,7 @@ impl DatabaseHandle {
     /// Fails all requests in flight, because the database was deleted.
     pub(crate) fn mark_deleted(&self) {
         self.deleted.store(true, Ordering::Release);
+        self.database.end_reads();
         self.read_transactions.end_all();
         self.post(Writer::mark_deleted);
     }

@@ -1,5 +1,6 @@
 //! One client's long reads beside everybody else's: they leave room for short ones, and end when their client hangs up.
 
+use reqwest::Method;
 use tidemark_tests::{Api, Cell, Cluster, Place, Query, Reply, wait};
 use tokio::task::JoinSet;
 
@@ -149,6 +150,64 @@ async fn statements_end_when_the_node_says_unless_their_client_says_otherwise() 
     );
     let query = api.query("shared", &counting(Some(3_000_000)));
     query.header("tidemark-deadline", "60s").ok().await;
+}
+
+/// Sends statements that never end, and waits until the node has them.
+async fn begin_endless(api: &Api, statements: &[String]) -> JoinSet<Option<Reply>> {
+    let in_flight = async || {
+        let figure = api.metric(IN_FLIGHT).await.expect("the node answers");
+        figure.expect("it is counted")
+    };
+    let mut clients = JoinSet::new();
+    for sql in statements {
+        let query = api.query("shared", sql);
+        let sent = query.header("tidemark-deadline", ENDLESS_DEADLINE).send();
+        clients.spawn(async move { sent.await.ok() });
+    }
+    wait::soon("the statements have arrived", async || {
+        (in_flight().await >= statements.len() as f64).then_some(())
+    })
+    .await;
+    clients
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_ends_a_long_read() {
+    let cluster = Cluster::start(node_program(), &[]).await;
+    let api = cluster.primary.api();
+    api.create("shared").await;
+    api.query("shared", "CREATE TABLE t (a)").ok().await;
+    let clients = begin_endless(&api, &[counting(None), counting(None)]).await;
+    let deleted = api
+        .send(Method::DELETE, &Api::path("shared"), &[], "")
+        .await;
+    assert_eq!(deleted.expect("the node lives").status, 200);
+    for answer in clients.join_all().await {
+        let answer = answer.expect("the node lives");
+        assert_eq!(answer.status, 404, "{}", answer.text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sigterm_ends_a_long_read_and_a_long_write() {
+    let words = ["--stop-deadline", "2s"];
+    let mut cluster = Cluster::with_flags(node_program(), &[], &words).await;
+    let api = cluster.primary.api();
+    api.create("shared").await;
+    api.query("shared", "CREATE TABLE t (a)").ok().await;
+    let write = format!("INSERT INTO t VALUES (1); INSERT INTO t {}", counting(None));
+    let _clients = begin_endless(&api, &[write, counting(None)]).await;
+
+    cluster.primary.stop().await;
+    let log = cluster.primary.log();
+    assert!(!log.contains("still in use at the end"), "{log}");
+    cluster.primary.start();
+    cluster.primary.ready().await;
+    let count = cluster
+        .primary
+        .api()
+        .query("shared", "SELECT count(*) AS n FROM t");
+    assert_eq!(count.ok().await.rows()[0]["n"], 0);
 }
 
 /// A read is safe to retry, so its client need not get an unknown-outcome error.

@@ -38,6 +38,8 @@ pub(crate) struct ReadQueue {
     lasting: Arc<Semaphore>,
     brief: Arc<Semaphore>,
     turns: CpuQueues,
+    /// See [`Database::end_reads`].
+    deleted: Arc<AtomicBool>,
 }
 
 /// Permission for a read to run on a SQL thread.
@@ -58,6 +60,8 @@ pub struct ReadPermit {
 pub(crate) struct Cancellation {
     /// Becomes true when the caller stops waiting for the read.
     caller_gone: Arc<AtomicBool>,
+    /// Becomes true when the database is deleted.
+    deleted: Arc<AtomicBool>,
     /// A brief read stops once both the clock and its thread's CPU time have reached these values.
     brief_until: Option<(Instant, Option<Duration>)>,
 }
@@ -74,7 +78,7 @@ impl Cancellation {
                 _ => return true,
             }
         }
-        self.caller_gone.load(Ordering::Relaxed)
+        self.caller_gone.load(Ordering::Relaxed) || self.deleted.load(Ordering::Relaxed)
     }
 }
 
@@ -103,6 +107,7 @@ impl ReadQueue {
             lasting: Arc::new(Semaphore::new(lasting)),
             brief: Arc::new(Semaphore::new(brief)),
             turns,
+            deleted: Arc::default(),
         }
     }
 }
@@ -130,6 +135,11 @@ fn read_briefly<T>(
 }
 
 impl Database {
+    /// Ends the long reads of a deleted database with [`ReadError::Deleted`], also later ones.
+    pub fn end_reads(&self) {
+        self.read_queue.deleted.store(true, Ordering::Relaxed);
+    }
+
     /// Waits for a permit and runs `read`, which calls [`Database::read_in`], on one of `threads`. `read` is called again if a first,
     /// time-limited attempt does not finish. The read stops at the deadline, or when the future is dropped. Returns `None` if it
     /// panicked or the threads have shut down.
@@ -148,6 +158,7 @@ impl Database {
             lasting,
             brief,
             turns,
+            deleted,
         } = &self.read_queue;
         let grant = |until, is_brief: bool, permit| ReadPermit {
             turns: (!is_brief).then(|| turns.clone()),
@@ -155,6 +166,7 @@ impl Database {
             is_brief,
             cancellation: Cancellation {
                 caller_gone: Arc::clone(&caller.0),
+                deleted: Arc::clone(deleted),
                 brief_until: None,
             },
             _permits: permit,
@@ -197,7 +209,12 @@ impl Database {
         let permit = grant(deadline, false, permit);
         let run = on_thread(threads, move || read(&permit));
         let ran = timeout_at(deadline.into(), run).await;
-        ran.unwrap_or(Some(Err(ReadError::Deadline)))
+        match ran.unwrap_or(Some(Err(ReadError::Deadline)))? {
+            Err(ReadError::Deadline) if deleted.load(Ordering::Relaxed) => {
+                Some(Err(ReadError::Deleted))
+            }
+            outcome => Some(outcome),
+        }
     }
 }
 
@@ -212,6 +229,7 @@ mod tests {
         let is_due = |at, worked| {
             let mut cancellation = Cancellation {
                 caller_gone: Arc::default(),
+                deleted: Arc::default(),
                 brief_until: Some((at, Some(worked))),
             };
             cancellation.is_due()

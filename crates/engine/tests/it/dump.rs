@@ -368,6 +368,38 @@ fn an_export_makes_the_same_database_in_the_shell() {
 }
 
 #[test]
+fn a_shadow_table_is_not_exported_without_its_owner() {
+    let mut node = Node::new();
+    node.commit(
+        "CREATE VIRTUAL TABLE my_docs USING fts5(body);
+         CREATE VIRTUAL TABLE box USING rtree(id, low, high);
+         CREATE TABLE v(e F32_BLOB(2));
+         CREATE INDEX v_e ON v(libsql_vector_idx(e));
+         CREATE TABLE box_notes(note);
+         INSERT INTO box_notes VALUES('kept');",
+    );
+    let only = |tables: &[&str]| DumpOptions {
+        tables: tables.iter().map(|&table| table.to_owned()).collect(),
+        ..DumpOptions::default()
+    };
+    let text = |tables: &[&str]| export_with(&node.database, &only(tables)).1;
+    for (shadow, owner) in [
+        ("my_docs_content", "my_docs"),
+        ("box_node", "box"),
+        ("v_e_shadow", "v"),
+    ] {
+        let options = only(&[shadow]);
+        let refused = node.database.export(&options, until(), Box::new(|_| true));
+        assert_eq!(
+            refused.expect_err("a shadow table").to_string(),
+            format!("{shadow} is a part of the search index of {owner}: export {owner} instead")
+        );
+        assert_eq!(text(&[shadow, owner]), text(&[owner]));
+    }
+    assert!(text(&["box_notes"]).contains("'kept'"));
+}
+
+#[test]
 fn parts_of_a_database_are_exported_as_asked() {
     let node = with_everything();
     let only = |tables: &[&str], no_schema, no_data| {

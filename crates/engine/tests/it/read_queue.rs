@@ -120,3 +120,21 @@ impl tidemark_host::Threads for Spawn {
         std::thread::spawn(job);
     }
 }
+
+#[tokio::test]
+async fn deletion_ends_running_and_waiting_reads() {
+    let node = Node::with(&Options {
+        readers_max: 2,
+        ..Options::default()
+    });
+    let mut endless = JoinSet::new();
+    for _ in 0..4 {
+        endless.spawn(count(Arc::clone(&node.database), u64::MAX, 4 * PATIENCE));
+    }
+    let early = timeout(Duration::from_millis(300), endless.join_next()).await;
+    assert!(early.is_err(), "{early:?}");
+    node.database.end_reads();
+    for ended in timeout(PATIENCE, endless.join_all()).await.unwrap() {
+        assert!(matches!(ended, Err(ReadError::Deleted)), "{ended:?}");
+    }
+}

@@ -8,7 +8,7 @@ use tidemark_engine::{ReadError, TrackedRead, View};
 use tidemark_host::os::thread_time;
 use tidemark_protocol::live::{Body, Precondition};
 use tidemark_protocol::render::{AnswerBounds, AnswerLimit, Renderer, RowShape, ServedBy, Tally};
-use tidemark_protocol::{Failure, FailureKind, Position, Statement};
+use tidemark_protocol::{Failure, FailureKind, Position, Statement, rounded_limit};
 use tokio::time::Instant;
 
 use super::database::WatchedDatabase;
@@ -212,6 +212,7 @@ fn too_large(max: usize) -> Failure {
 }
 
 pub(super) fn deadline_exceeded(limit: Duration) -> Failure {
+    let limit = rounded_limit(limit);
     let text = format!("the read did not end within the deadline of {limit:?}");
     Failure::new(FailureKind::Deadline, text)
 }

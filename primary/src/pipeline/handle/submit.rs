@@ -12,7 +12,7 @@ use tidemark_protocol::node::Answer;
 use tidemark_protocol::render::Rendered;
 use tidemark_protocol::{
     Bookmark, BookmarkKey, Call, Cause, Delivered, Execute, Failure, FailureKind, LocalId,
-    Position, Seq, TableRights, Term,
+    Position, Seq, TableRights, Term, rounded_limit,
 };
 use tidemark_revert::{Report, Revert};
 use tokio::sync::oneshot;
@@ -179,6 +179,7 @@ impl DatabaseHandle {
         let request = call.and_then(|it| it.request);
         let Deadline { expires, limit } = deadline;
         let nothing_happened = || {
+            let limit = rounded_limit(limit);
             let text = format!(
                 "the write did not begin within its deadline of {limit:?}: other writes or an open transaction came before it"
             );

@@ -18,7 +18,7 @@ use tidemark_engine::{Database, PinnedRead};
 use tidemark_host::Deadline;
 use tidemark_host::budget::{Holder, Reservation};
 use tidemark_protocol::interactive::{Blocked, EndReason, Mode};
-use tidemark_protocol::{DatabaseId, Failure, Position, RequestId, Seq};
+use tidemark_protocol::{DatabaseId, Failure, Position, RequestId, Seq, rounded_limit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -224,7 +224,7 @@ impl ReadTransactions {
             .await;
         drop(waiting);
         let permit = permit.map_err(|_late| {
-            let limit = deadline.limit;
+            let limit = rounded_limit(deadline.limit);
             busy(format!(
                 "{READERS_MAX} other transactions read this database, and none ended within {limit:?}"
             ))

@@ -8,7 +8,9 @@ use tidemark_host::Deadline;
 use tidemark_protocol::failure_texts::committed_by_earlier_try;
 use tidemark_protocol::interactive::{EndReason, Mode, Run};
 use tidemark_protocol::render::Rendered;
-use tidemark_protocol::{Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term};
+use tidemark_protocol::{
+    Failure, FailureKind, Position, RequestId, Right, Rights, Seq, Term, rounded_limit,
+};
 use tidemark_replication::read::INLINE_TIMEOUT;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
@@ -267,7 +269,7 @@ impl<C: Fn() -> F, F: Future<Output = Result<bool, Failure>>> StepRunner<'_, C> 
     async fn lock(&self, start: ReadPhase, after: Seq) -> Result<Position, Failure> {
         let (handle, deadline) = (self.handle, self.deadline);
         let late = || {
-            let limit = deadline.limit;
+            let limit = rounded_limit(deadline.limit);
             let text = format!(
                 "the transaction did not begin within its deadline of {limit:?}: others are open, or wait longer"
             );

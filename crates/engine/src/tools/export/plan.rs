@@ -79,6 +79,7 @@ impl Plan {
                 || !options.no_schema && (!vectors.is_empty() || schema.tables().any(is_shadow)),
             vectors,
         };
+        part.check_shadow_tables()?;
         let mut exported = part.tables();
         let mut text = [FIRST_LINE, SECOND_LINE].concat();
         if part.has_schema() {
@@ -199,6 +200,23 @@ impl Selection<'_> {
     fn is_selected(&self, name: &str) -> bool {
         let tables = &self.options.tables;
         tables.is_empty() || tables.iter().any(|table| table == name)
+    }
+
+    /// Fails if a shadow table is selected without its owner, because only the owner exports it.
+    fn check_shadow_tables(&self) -> Result<(), PlanError> {
+        for table in self.schema.tables().filter(|it| self.is_selected(&it.name)) {
+            let owner = if table.storage == Storage::Shadow {
+                let mut names = self.schema.tables().map(|it| &*it.name);
+                names.find(|name| table.is_shadow_of(name))
+            } else {
+                self.vectors.owner_of(&table.name)
+            };
+            if let Some(owner) = owner.filter(|owner| !self.is_selected(owner)) {
+                let (table, owner) = (table.name.clone(), owner.to_owned());
+                return Err(PlanError::ShadowTable { table, owner });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the tables to export, in order. Full-text tables that are copied verbatim come last, each before its shadow tables. An

@@ -119,6 +119,12 @@ impl<'s> VectorIndexes<'s> {
         table == VECTOR_META_TABLE || self.tables_in(table).next().is_some()
     }
 
+    /// Returns the indexed table, if `table` is the shadow table of one vector index.
+    pub(super) fn owner_of(&self, table: &str) -> Option<&'s str> {
+        let owner = self.tables_in(table).next();
+        owner.filter(|_| table != VECTOR_META_TABLE)
+    }
+
     /// Returns the indexed tables whose vector indexes store data in `table`.
     pub(super) fn tables_in(&self, table: &str) -> impl Iterator<Item = &'s str> {
         let indexes = self.indexes.iter().filter(move |index| {
