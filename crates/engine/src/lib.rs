@@ -72,7 +72,6 @@ pub use read::snapshot::Snapshot;
 pub use read::view::{TrackedRead, View};
 pub use sql::Purpose;
 pub use sql::cache_metrics::{CacheStats, cache_stats};
-pub use sql::names_in_backticks;
 pub use sql::regexp::pattern::Patterns;
 pub use sql::run_control::{Control, Stamp};
 pub use sql::traces::{REMOVE_TRACES, TRACES};

@@ -431,7 +431,7 @@ impl Owner {
         };
         // The script makes these tables without the check of each table's rights.
         let rights = sink.tables().map_or(rights, |_| Rights::NONE);
-        let last_object = script.begin(&self.sql).map_err(RunError::Storage)?;
+        let last_object = script.begin(&mut self.sql).map_err(RunError::Storage)?;
         script.create_sequence_table(self.sql.connection(), rights)?;
         let is_export = script.export().is_some();
         self.sql.connection().set_copies_rows(is_export);
@@ -440,7 +440,7 @@ impl Owner {
             script.create_virtual_tables(self.sql.connection(), rights, control)?;
             script.check_stored_results(self.sql.connection(), control)?;
             if let Some(last) = last_object {
-                self.sql.admit_imported_strings(last, sink)?;
+                self.sql.requote_imported_strings(last, sink)?;
             }
             Ok(ran)
         });

@@ -53,7 +53,6 @@ use tidemark_protocol::{PAGE_SIZE, Right, Rights, Rules, Seq, Statement};
 
 use self::cache::StatementCache;
 use self::cache_size::CacheSize;
-pub use self::double_quotes::names_in_backticks;
 pub(crate) use self::double_quotes::{DoubleQuotes, Work};
 use self::drop_check::DropCheck;
 use self::errors::own_error;

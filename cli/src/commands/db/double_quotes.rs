@@ -34,16 +34,11 @@ impl Databases {
             .last()
             .and_then(|result| result.rows.first());
         let name = &info.name;
-        let is = |value| row.is_some_and(|it| it[..] == [Value::Integer(value)]);
-        let (allows, verb) = (is(1), if is(1) { "allows" } else { "refuses" });
-        let except = if is(2) {
-            ", except in its imported views and triggers"
-        } else {
-            ""
-        };
+        let allows = row.is_some_and(|it| it[..] == [Value::Integer(1)]);
+        let verb = if allows { "allows" } else { "refuses" };
         self.print(
             &json!({ "database": name, "double_quoted_strings": allows }),
-            format!("{name} {verb} double-quoted strings{except}"),
+            format!("{name} {verb} double-quoted strings"),
         )
     }
 }

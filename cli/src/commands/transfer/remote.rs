@@ -23,7 +23,6 @@ use tidemark_protocol::failure_texts::is_import_in_doubt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::access::Access;
-use crate::output::double_quoted_string;
 use crate::progress::Progress;
 use crate::terminal::note;
 
@@ -159,7 +158,10 @@ impl Remote {
                     let result = report.result.unwrap_or_default();
                     let words = result["meta"]["double_quoted_strings"].as_array();
                     for word in words.into_iter().flatten().filter_map(|word| word.as_str()) {
-                        note!("warning: {source}: {}", double_quoted_string(word));
+                        note!(
+                            "warning: {source}: \"{word}\" names no column, and is taken for a string. A view or trigger \
+                             with it fails when it is used, unless a dump has brought it into an empty database"
+                        );
                     }
                     return Ok(result["final_bookmark"].as_str().map(str::to_owned));
                 }

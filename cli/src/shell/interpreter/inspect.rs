@@ -1,7 +1,6 @@
 //! The commands that show tables, the schema, query plans, the bookmark and the node's status.
 
 use tidemark_client::NodeStatus;
-use tidemark_engine::names_in_backticks;
 use tidemark_protocol::table_rights::LISTING;
 
 use super::Interpreter;
@@ -12,7 +11,7 @@ use crate::terminal::Out;
 
 const TABLES: &str = "SELECT name, type FROM sqlite_schema \
     WHERE type IN ('table', 'view') AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name";
-const SCHEMA: &str = "SELECT type, sql FROM sqlite_schema \
+const SCHEMA: &str = "SELECT sql FROM sqlite_schema \
     WHERE sql IS NOT NULL AND (?1 IS NULL OR name = ?1 COLLATE NOCASE OR tbl_name = ?1 COLLATE NOCASE) \
     ORDER BY type = 'trigger', tbl_name, type = 'index', name";
 
@@ -50,14 +49,8 @@ impl Interpreter {
         out: &mut Out<'_>,
     ) -> anyhow::Result<()> {
         let query = self.current_db()?.prepare(SCHEMA).bind(name);
-        let schema = self.run_internal(query).await?;
-        let setting = self.current_db()?.prepare("PRAGMA double_quoted_strings");
-        let allows_strings = self.run_internal(setting).await?.typed::<i64>()?.rows == [1];
-        for (kind, mut sql) in schema.typed::<(String, String)>()?.rows {
-            // An import of this text would take the name of a missing column for a string.
-            if !allows_strings && ["view", "trigger"].contains(&kind.as_str()) {
-                sql = names_in_backticks(&sql);
-            }
+        let schema = self.run_internal(query).await?.typed::<String>()?;
+        for sql in schema.rows {
             writeln!(out, "{};", terminal::escape(&sql))?;
         }
         Ok(())

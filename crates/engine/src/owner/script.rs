@@ -26,6 +26,7 @@ use std::ffi::CStr;
 use std::io;
 use std::ops::Range;
 
+use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN};
 use tidemark_protocol::failure_texts::with_location;
 use tidemark_protocol::sql::{tokens, unquoted};
 use tidemark_protocol::{Right, Rights, Rules, Statement};
@@ -36,7 +37,7 @@ use crate::error::EngineError;
 use crate::ffi::{Connection, MappedText, blank_out};
 use crate::files::sql_file::SqlFile;
 use crate::sql::run_control::Control;
-use crate::sql::{DoubleQuotes, RunError, Sql, Texts, engine_error};
+use crate::sql::{DoubleQuotes, RunError, Sql, Texts, Work, engine_error};
 
 /// The prefix of a dump's inserts into the schema table. Searching for it is cheap.
 const SCHEMA_INSERT: &str = "INSERT INTO sqlite_";
@@ -164,13 +165,18 @@ impl<'s> Script<'s> {
 
     /// Returns the last rowid of `sqlite_schema` before a script. A new database gets its setting for double quotes here, if no
     /// statement will make its first table.
-    pub(super) fn begin(&self, sql: &Sql) -> Result<Option<i64>, EngineError> {
+    pub(super) fn begin(&self, sql: &mut Sql) -> Result<Option<i64>, EngineError> {
         if self.without.is_some() && sql.is_new()? {
             sql.store_double_quotes(DoubleQuotes::Refused)?;
         }
-        (self.rules == Rules::Script)
-            .then(|| sql.last_object())
-            .transpose()
+        if self.rules != Rules::Script {
+            return Ok(None);
+        }
+        let last_object = sql.last_object()?;
+        if last_object == 0 && self.texts().next().is_some_and(|it| is_dump(it.sql)) {
+            sql.begin_work(Work::Dump);
+        }
+        Ok(Some(last_object))
     }
 
     /// Creates `sqlite_sequence` if the dump does. Call this before running any statement.
@@ -258,6 +264,12 @@ impl<'s> Script<'s> {
         }
         error
     }
+}
+
+/// Whether a file begins like an export of ours or of D1, or like a dump of sqlite3.
+fn is_dump(sql: &str) -> bool {
+    let begins_with = |head| tokens(head).zip(tokens(sql)).all(|(a, b)| a.text == b.text);
+    begins_with(FIRST_LINE) || begins_with(TRANSACTION_BEGIN)
 }
 
 /// Parses a dump's schema insert for a virtual table. Returns the table's name and its CREATE statement.

@@ -196,12 +196,7 @@ impl Sql {
                     });
                 }
                 None => {
-                    let allows = match self.double_quotes()? {
-                        DoubleQuotes::Imported => 2,
-                        other @ (DoubleQuotes::Unset
-                        | DoubleQuotes::Refused
-                        | DoubleQuotes::Allowed) => u8::from(other.allows()),
-                    };
+                    let allows = u8::from(self.double_quotes()?.allows());
                     text(format!("SELECT {allows} AS {DOUBLE_QUOTED_STRINGS}"))
                 }
             },

@@ -15,8 +15,6 @@ use tidemark_protocol::failure_texts::DOUBLE_QUOTES_ADVICE;
 use tidemark_protocol::sql::{Verb, head, tokens, unquoted};
 
 use self::definitions::{quoted_definitions, strings_in, strings_of};
-use self::imported::first_not_imported;
-pub use self::imported::names_in_backticks;
 use super::errors::{error_with_code, failure};
 use super::purpose::creates_table_from_select;
 use super::run::Run;
@@ -32,8 +30,6 @@ pub(crate) enum DoubleQuotes {
     Unset = 0,
     Refused = 2001,
     Allowed = 2002,
-    /// They are refused, except for those that an import has brought in views and triggers. Each has a mark there.
-    Imported = 2003,
 }
 
 impl DoubleQuotes {
@@ -49,6 +45,8 @@ pub(crate) enum Work {
     #[default]
     Ordinary,
     SchemaChange,
+    /// The transaction loads a dump into an empty database.
+    Dump,
     /// `PRAGMA check_double_quotes` has run, so they are refused until the transaction itself allows them.
     Migration,
     /// The transaction brings back tables that the database has had.
@@ -59,11 +57,7 @@ impl Sql {
     /// Reads the setting. A database that has never had a schema is new, and stores [`DoubleQuotes::Refused`] with its first.
     pub(super) fn double_quotes(&self) -> Result<DoubleQuotes, EngineError> {
         let stored = self.internal_integer("PRAGMA main.default_cache_size")?;
-        let all = [
-            DoubleQuotes::Refused,
-            DoubleQuotes::Allowed,
-            DoubleQuotes::Imported,
-        ];
+        let all = [DoubleQuotes::Refused, DoubleQuotes::Allowed];
         Ok(match all.into_iter().find(|it| *it as i64 == stored) {
             Some(setting) => setting,
             None if self.is_new()? => DoubleQuotes::Refused,
@@ -117,7 +111,6 @@ impl Sql {
         read.map_err(|code| engine_error(connection, code, "read a setting"))
     }
 
-    /// Whether the running request is an import, whose schema means what it does in SQLite.
     fn is_import(&self) -> bool {
         let policy = self.connection.policy();
         policy.rules == Rules::Script && !policy.is_connected && self.work != Work::Migration
@@ -138,7 +131,8 @@ impl Sql {
         }
         let head = head(prepared.sql());
         let is_definition = head.verb == Verb::Create && !creates_table_from_select(head);
-        if is_definition && (self.work == Work::Revert || self.is_import()) {
+        let is_restored = matches!(self.work, Work::Dump | Work::Revert);
+        if is_definition && (is_restored || (self.is_import() && decides_no_row(prepared.sql()))) {
             return Ok(());
         }
         let setting = match run.double_quotes {
@@ -155,7 +149,7 @@ impl Sql {
         let connection = &self.connection;
         let failed = |code| failure(connection, code, None, statement, "look at views");
         let mut words = facts.double_quoted.clone();
-        if is_definition && (is_migration || setting == DoubleQuotes::Imported) {
+        if is_definition && is_migration {
             // A view or trigger that does not compile yet is checked when it is used.
             let strings = strings_of(connection, prepared.sql()).map_err(failed)?;
             words.extend(strings.unwrap_or_default());
@@ -165,41 +159,38 @@ impl Sql {
         let refused = match setting {
             DoubleQuotes::Refused => words.first(),
             DoubleQuotes::Unset | DoubleQuotes::Allowed => is_migration.then(own).flatten(),
-            DoubleQuotes::Imported if words.is_empty() || own().is_some() => own(),
-            DoubleQuotes::Imported => quoted_definitions(connection, "main")
-                .and_then(|all| first_not_imported(connection, &all, &words))
-                .map_err(failed)?,
         };
         let mut refused = refused.map(|word| (word.clone(), String::new()));
         if refused.is_none() && !setting.allows() && facts.requotes_schema {
-            refused = self.find_unknown_name(setting).map_err(failed)?;
+            refused = self.find_unknown_name().map_err(failed)?;
         }
         let Some((word, place)) = refused else {
             return Ok(());
         };
         let remedy = match self.work {
             Work::Migration => "begin the migration with",
-            Work::Ordinary | Work::SchemaChange | Work::Revert => "run",
+            Work::Ordinary | Work::SchemaChange | Work::Dump | Work::Revert => "run",
         };
-        Err(unknown_name(&word, &place, remedy, statement))
+        // The message begins like SQLite's own.
+        let message = format!(
+            "no such column: \"{word}\"{place} - should this be a string literal in single-quotes? If it is meant as a column, correct the \
+             name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
+             {remedy} PRAGMA double_quoted_strings = ON"
+        );
+        Err(error_with_code(message, Code(Code::ERROR), statement))
     }
 
     /// Returns a refused string of a stored view or trigger, and the words that say where it is.
     /// SQLite itself refuses to alter a column while one of them does not compile.
-    fn find_unknown_name(&self, setting: DoubleQuotes) -> Result<Option<(String, String)>, Code> {
+    fn find_unknown_name(&self) -> Result<Option<(String, String)>, Code> {
         let connection = &self.connection;
         for database in ["main"]
             .into_iter()
             .chain(self.has_temporary.then_some("temp"))
         {
-            let all = quoted_definitions(connection, database)?;
-            for definition in &all {
+            for definition in quoted_definitions(connection, database)? {
                 let words = strings_in(connection, database, &definition.sql)?.unwrap_or_default();
-                let refused = match setting == DoubleQuotes::Imported {
-                    true => first_not_imported(connection, &all, &words)?,
-                    false => words.first(),
-                };
-                if let Some(word) = refused {
+                if let Some(word) = words.first() {
                     return Ok(Some((word.clone(), format!(" in {}", definition.title))));
                 }
             }
@@ -231,14 +222,13 @@ impl Sql {
     }
 }
 
-/// Returns the refusal of a word. Its message begins like SQLite's own.
-fn unknown_name(word: &str, place: &str, remedy: &str, statement: usize) -> RunError {
-    let message = format!(
-        "no such column: \"{word}\"{place} - should this be a string literal in single-quotes? If it is meant as a column, correct the \
-         name, or add the column first. If you mean the text '{word}', write that.{DOUBLE_QUOTES_ADVICE}\
-         {remedy} PRAGMA double_quoted_strings = ON"
-    );
-    error_with_code(message, Code(Code::ERROR), statement)
+/// Whether a `CREATE` makes a table without a generated column, or an index that is not unique.
+/// A misspelt name in these changes no value, and lets no `REPLACE` delete another row.
+fn decides_no_row(sql: &str) -> bool {
+    tokens(sql).nth(1).is_some_and(|kind| {
+        kind.is("INDEX")
+            || (kind.is("TABLE") && !tokens(sql).any(|it| it.depth == 1 && it.is("AS")))
+    })
 }
 
 /// Whether a statement inserts the rows of a query.

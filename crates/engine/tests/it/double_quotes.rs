@@ -1,7 +1,7 @@
 //! Double-quoted strings. With a misspelt column, `DELETE … WHERE "deletedAt" IS NOT NULL` deletes every row.
 
 use tidemark_engine::{ExecuteError, ReadError, page_hash};
-use tidemark_protocol::dump::DumpOptions;
+use tidemark_protocol::dump::{DumpOptions, FIRST_LINE, TRANSACTION_BEGIN};
 use tidemark_protocol::{PAGE_SIZE, PageNo, Right, Rights, Rules};
 
 use crate::scripts::{import, try_import};
@@ -117,60 +117,82 @@ fn a_migration_refuses_its_own_unless_it_allows_them() {
 
 #[test]
 fn an_old_dump_keeps_its_meaning_in_a_database_that_refuses_them() {
-    let dump = r#"CREATE TABLE p(id, deleted_at, state CHECK (state <> "none"));
-        CREATE INDEX open ON p("id") WHERE state = "open";
+    let body = r#"CREATE TABLE p(id, deleted_at, state CHECK (state <> "none"), label AS (id || "k"));
+        CREATE UNIQUE INDEX open ON p("id") WHERE state = "open";
         CREATE VIEW early AS SELECT "id" FROM late WHERE state = "open";
-        CREATE VIEW late AS SELECT * FROM "p";
-        CREATE VIEW named AS SELECT k FROM (SELECT "k" FROM p);
+        CREATE VIEW late AS SELECT *, "it's" AS said FROM "p";
         CREATE VIEW broken AS SELECT "a" FROM missing;
         CREATE TRIGGER opens AFTER INSERT ON p BEGIN UPDATE p SET state = "open" WHERE "id" = new.id; END;"#;
     let counters = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);";
-    for text in [dump.to_owned(), format!("{counters}{dump}")] {
+    for text in [
+        format!("\u{feff}{FIRST_LINE}{body}"),
+        format!("/* A note. */\n{TRANSACTION_BEGIN}{counters}{body}COMMIT;").replace('\n', "\r\n"),
+    ] {
         let mut node = Node::new();
         let results = import(&mut node, &text);
-        assert_eq!(
-            results[0]["meta"]["double_quoted_strings"],
-            serde_json::json!(["none", "open", "k"])
+        let reported = results[0]["meta"]["double_quoted_strings"].as_array();
+        let words = ["none", "k", "open", "it's"];
+        assert!(
+            words
+                .iter()
+                .all(|&it| reported.unwrap().contains(&it.into())),
+            "{results}"
         );
         node.commit("INSERT INTO p (id) VALUES (7)");
         assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
-        assert_eq!(node.read("SELECT k FROM named").1.text(), "k");
+        assert_eq!(
+            node.read("SELECT said || label FROM late").1.text(),
+            "it's7k"
+        );
         check_read_is_refused(&node);
-        assert_eq!(node.read(SETTING).1.integer(), 2);
-        for sql in [
-            format!("CREATE VIEW gone AS {QUERY}"),
-            format!("CREATE TRIGGER purge AFTER INSERT ON p BEGIN {DELETE}; END"),
-        ] {
-            assert!(node.refused(&sql).starts_with(REFUSAL), "{sql}");
-        }
-        // These two cannot be checked when they are made.
-        node.commit(
-            r#"CREATE VIEW ahead AS SELECT "deletedAt" FROM r; CREATE TABLE r(x);
-               CREATE TABLE s("deletedAt"); CREATE VIEW behind AS SELECT "deletedAt" FROM s; DROP TABLE s; CREATE TABLE s(x)"#,
-        );
-        for view in ["ahead", "behind"] {
-            let refused = node.refused(&format!("SELECT * FROM {view}"));
-            assert!(refused.starts_with(REFUSAL), "{refused}");
-        }
-        node.commit(r#"CREATE TABLE u(open); CREATE VIEW alike AS SELECT "open" FROM u"#);
-        assert_eq!(node.read("SELECT id FROM early").1.integer(), 7);
-        let refused = node.refused("DROP TABLE u; CREATE TABLE u(x); SELECT * FROM alike");
-        assert!(
-            refused.starts_with(r#"no such column: "open""#),
-            "{refused}"
-        );
-        node.commit("VACUUM");
-        import(
-            &mut node,
-            r#"CREATE TABLE own(x); INSERT INTO own VALUES ('k');
-               CREATE VIEW second AS SELECT "it's */" || x FROM own;"#,
-        );
-        assert_eq!(node.read("SELECT * FROM second").1.text(), "it's */k");
-        node.commit(r#"CREATE VIEW sound AS SELECT "id", 'it''s' FROM "early" "#);
-        for sql in [DELETE, r#"CREATE TABLE q AS SELECT "deletedAt" FROM p"#] {
-            let error = try_import(&mut node, sql).unwrap_err().to_string();
-            assert!(error.contains(REFUSAL), "{error}");
-        }
+        assert_eq!(node.read(SETTING).1.integer(), 0);
+
+        // The strings stay strings beside a column of their name.
+        node.commit("DROP VIEW broken; DROP INDEX open; ALTER TABLE p ADD open; INSERT INTO p (id) VALUES (8)");
+        assert_eq!(node.read("SELECT sum(id) FROM early").1.integer(), 15);
+    }
+}
+
+#[test]
+fn a_word_that_a_dump_has_as_a_string_and_as_a_name_stays_both() {
+    let mut node = Node::new();
+    let trigger = format!(
+        r#"CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; INSERT INTO log VALUES ("deletedAt"); END;"#
+    );
+    let tables = "CREATE TABLE p(id, deletedAt); CREATE TABLE q(a); CREATE TABLE log(a);";
+    import(&mut node, &format!("{FIRST_LINE}{tables}{trigger}"));
+    node.commit("INSERT INTO q VALUES (1)");
+    assert_eq!(node.read("SELECT a FROM log").1.text(), "deletedAt");
+    let refused = node.refused("DROP TABLE p; CREATE TABLE p(id); INSERT INTO q VALUES (1)");
+    assert!(refused.starts_with(REFUSAL), "{refused}");
+}
+
+#[test]
+fn another_file_has_them_only_where_they_decide_about_no_row() {
+    let mut node = Node::new();
+    let results = import(
+        &mut node,
+        &format!(
+            r#"CREATE TABLE p(id, state DEFAULT "open" CHECK (state <> "none")); CREATE TABLE q(a);
+               CREATE INDEX open ON p(id) WHERE state = "open"; INSERT INTO p (id) VALUES (1);
+               CREATE VIEW gone AS {QUERY}; CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END;"#
+        ),
+    );
+    assert_eq!(
+        results[0]["meta"]["double_quoted_strings"],
+        serde_json::json!(["none", "open", "deletedAt"])
+    );
+    for sql in ["SELECT * FROM gone", "INSERT INTO q VALUES (1)"] {
+        assert!(node.refused(sql).starts_with(REFUSAL), "{sql}");
+    }
+    for sql in [
+        DELETE,
+        r#"CREATE TABLE r AS SELECT "deletedAt" FROM p"#,
+        r#"CREATE TABLE r(a, b AS (a || "deletedAt"))"#,
+        r#"CREATE UNIQUE INDEX u ON p("deletedAt")"#,
+    ] {
+        let error = try_import(&mut node, sql).unwrap_err().to_string();
+        assert!(error.contains(REFUSAL), "{error}");
     }
 }
 
@@ -234,27 +256,16 @@ fn a_name_of_a_table_that_is_not_exported_never_becomes_a_string() {
 
 /// The target already has the export's table, but without the column.
 #[test]
-fn a_name_of_a_table_that_an_import_does_not_bring_never_becomes_a_string() {
-    let trigger = format!("CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END;");
-    let mut source = Node::new();
-    source.commit(&format!(
-        "CREATE TABLE IF NOT EXISTS \"p\"(id, deletedAt); CREATE TABLE q(a); {trigger}"
+fn a_name_of_a_table_that_a_dump_does_not_create_never_becomes_a_string() {
+    let (mut node, mut target) = (Node::new(), Node::new());
+    node.commit(&format!(
+        r#"CREATE TABLE "p"(id, deletedAt); CREATE TABLE q(a);
+           CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END"#
     ));
-    let through_view = r#"CREATE VIEW whole AS SELECT * FROM [P];
-        CREATE VIEW gone AS SELECT * FROM whole WHERE "deletedAt" IS NOT NULL;"#;
-    for sql in [
-        export(&source, &[]),
-        format!("CREATE TABLE q(a); {trigger}"),
-        through_view.to_owned(),
-    ] {
-        let mut target = Node::new();
-        target.commit("CREATE TABLE p(id); INSERT INTO p VALUES (1)");
-        let error = try_import(&mut target, &sql).unwrap_err().to_string();
-        assert!(error.contains(REFUSAL) && error.contains(ALLOW), "{error}");
-        let objects = target.read("SELECT count(*) FROM sqlite_schema").1;
-        assert_eq!(objects.integer(), 1);
-        import(&mut target, &format!("{ALLOW}; {through_view}"));
-    }
+    target.commit("CREATE TABLE p(id); INSERT INTO p VALUES (1)");
+    import(&mut target, &export(&node, &[]));
+    let refused = target.refused("INSERT INTO q VALUES (1)");
+    assert!(refused.starts_with(REFUSAL), "{refused}");
 }
 
 #[test]

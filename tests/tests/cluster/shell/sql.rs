@@ -69,7 +69,7 @@ async fn a_misspelt_column_is_refused_until_the_database_allows_strings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_misspelt_column_stays_a_name_in_the_schema_that_the_shell_prints() {
+async fn a_misspelt_column_stays_a_name_when_the_schema_is_imported() {
     let cluster = with_table().await;
     let node = &cluster.replicas[0];
     let trigger = r#"CREATE TRIGGER purge AFTER INSERT ON p BEGIN DELETE FROM p WHERE "deletedAt" IS NOT NULL; END;"#;
@@ -79,9 +79,10 @@ async fn a_misspelt_column_stays_a_name_in_the_schema_that_the_shell_prints() {
     std::fs::write(&file, shell(node, true, "shop", &[".schema"]).await).expect("write");
     tidemark(node, true, &["db", "create", "copy"]).await;
     let path = file.to_str().expect("text");
-    tidemark(node, true, &["import", "copy", path]).await;
+    let said = tidemark(node, true, &["import", "copy", path]).await;
+    assert!(said.contains(WARNING), "{said}");
     let said = shell(node, false, "copy", &["INSERT INTO p VALUES (1, NULL);"]).await;
-    assert!(said.contains("no such column: deletedAt"), "{said}");
+    assert!(said.contains(REFUSAL), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

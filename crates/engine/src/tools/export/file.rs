@@ -22,7 +22,7 @@ use crate::error::{EngineError, ExportError, ReadError};
 use crate::ffi::{Code, Connection};
 use crate::options::Limits;
 use crate::sql::run_control::Control;
-use crate::sql::{Access, DoubleQuotes, RunError, RunOptions, Sql, Texts, engine_error};
+use crate::sql::{Access, DoubleQuotes, RunError, RunOptions, Sql, Texts, Work, engine_error};
 
 /// How long to wait for another program's lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -135,6 +135,7 @@ impl SqliteFile {
         // In an export of only some tables, foreign keys may reference tables that were left out.
         self.sql.skip_foreign_keys()?;
         self.sql.begin_write()?;
+        self.sql.begin_work(Work::Dump);
         let ran = self.sql.run(Texts::of_file(sql), options, &mut Discard);
         let ran = ran.map_err(describe)?;
         self.sql.store_double_quotes(DoubleQuotes::Unset)?;
