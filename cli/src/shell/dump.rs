@@ -14,6 +14,7 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 use tidemark_protocol::dump::{FIRST_LINE, TRANSACTION_BEGIN};
+use tidemark_protocol::sql::{Verb, head};
 
 use super::statement::{is_complete, skip_blank};
 use super::statement_kind::{self, Kind};
@@ -113,7 +114,8 @@ pub(crate) struct Dump {
     /// The number of statements after the dump's header.
     pub(crate) statements: usize,
     is_committed: bool,
-    /// Whether any statement is very long, or touches an internal table of SQLite or of a vector index.
+    /// Whether any statement is very long, touches an internal table of SQLite or of a vector index, or may
+    /// define something with a double-quoted string.
     needs_import: bool,
     /// Whether the dump writes to `sqlite_schema`, which only an import can do.
     pub(crate) writes_schema: bool,
@@ -150,6 +152,7 @@ impl Dump {
         };
         self.needs_import = self.needs_import
             || statement.len() > STATEMENT_BYTES_MAX
+            || (head(statement).verb == Verb::Create && statement.contains('"'))
             || statement_kind::names(statement).any(is_internal);
         self.writes_schema |= writes_schema(statement);
         self.statements += 1;

@@ -159,8 +159,8 @@ impl Remote {
                     let words = result["meta"]["double_quoted_strings"].as_array();
                     for word in words.into_iter().flatten().filter_map(|word| word.as_str()) {
                         note!(
-                            "warning: {source}: \"{word}\" names no column, and is taken for a string. A view or trigger \
-                             with it fails when it is used, unless a dump has brought it into an empty database"
+                            "warning: {source}: \"{word}\" names no column. If it is no string, correct it. Views and \
+                             triggers take it for one only if a dump has brought them into an empty database"
                         );
                     }
                     return Ok(result["final_bookmark"].as_str().map(str::to_owned));

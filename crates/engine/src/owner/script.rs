@@ -266,10 +266,14 @@ impl<'s> Script<'s> {
     }
 }
 
-/// Whether a file begins like an export of ours or of D1, or like a dump of sqlite3.
+/// Whether a file begins like a dump of sqlite3, or like an export of ours or of D1. `tidemark import`
+/// may turn foreign keys off before an export.
 fn is_dump(sql: &str) -> bool {
-    let begins_with = |head| tokens(head).zip(tokens(sql)).all(|(a, b)| a.text == b.text);
-    begins_with(FIRST_LINE) || begins_with(TRANSACTION_BEGIN)
+    let begins_with = |head: &str| tokens(head).zip(tokens(sql)).all(|(a, b)| a.text == b.text);
+    let keys_off = format!("PRAGMA foreign_keys=OFF;{FIRST_LINE}");
+    [TRANSACTION_BEGIN, FIRST_LINE, &keys_off]
+        .into_iter()
+        .any(begins_with)
 }
 
 /// Parses a dump's schema insert for a virtual table. Returns the table's name and its CREATE statement.

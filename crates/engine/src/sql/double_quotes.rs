@@ -45,7 +45,7 @@ pub(crate) enum Work {
     #[default]
     Ordinary,
     SchemaChange,
-    /// The transaction loads a dump into an empty database.
+    /// The transaction loads a dump into an empty database. A `DROP` or `ALTER` shows that it is none.
     Dump,
     /// `PRAGMA check_double_quotes` has run, so they are refused until the transaction itself allows them.
     Migration,

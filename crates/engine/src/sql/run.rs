@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use tidemark_protocol::connection_state::QUERY_ONLY;
 use tidemark_protocol::render::{Description, Interest, ResultSink, StatementStatistics};
+use tidemark_protocol::sql::{Verb, head};
 use tidemark_protocol::{PAGE_SIZE, Right, Rules, TableRights, Value, ValueRef};
 
 use super::alter_table::Alteration;
@@ -270,6 +271,10 @@ impl Sql {
         if sets_double_quotes {
             self.bump_schema_version().map_err(RunError::Storage)?;
             self.work = Work::Ordinary;
+        }
+        if self.work == Work::Dump && matches!(head(prepared.sql()).verb, Verb::Drop | Verb::Alter)
+        {
+            self.work = Work::SchemaChange;
         }
         if !is_read_only {
             self.check_created(prepared.facts(), statement)?;

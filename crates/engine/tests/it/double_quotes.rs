@@ -168,6 +168,24 @@ fn a_word_that_a_dump_has_as_a_string_and_as_a_name_stays_both() {
 }
 
 #[test]
+fn a_file_that_drops_or_alters_is_no_dump() {
+    let tables = "CREATE TABLE p(id, deletedAt); CREATE TABLE q(a);";
+    let trigger = format!("CREATE TRIGGER purge AFTER INSERT ON q BEGIN {DELETE}; END;");
+    for body in [
+        format!("{tables}{trigger}ALTER TABLE p DROP deletedAt;"),
+        format!(
+            "DROP TABLE IF EXISTS p; {}{trigger}",
+            tables.replace("At", "_at")
+        ),
+    ] {
+        let mut node = Node::new();
+        import(&mut node, &format!("{FIRST_LINE}{body}"));
+        let refused = node.refused("INSERT INTO q VALUES (1)");
+        assert!(refused.starts_with(REFUSAL), "{refused}");
+    }
+}
+
+#[test]
 fn another_file_has_them_only_where_they_decide_about_no_row() {
     let mut node = Node::new();
     let results = import(

@@ -86,6 +86,32 @@ async fn a_misspelt_column_stays_a_name_when_the_schema_is_imported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_strings_of_an_old_database_work_after_an_import_of_its_dump_or_its_file() {
+    let cluster = with_table().await;
+    let node = &cluster.replicas[0];
+    tidemark(node, true, &["db", "double-quotes", "shop", "--allow"]).await;
+    let schema = [
+        r#"CREATE UNIQUE INDEX u ON p(id) WHERE deleted_at = "never";"#,
+        r#"CREATE VIEW v AS SELECT "row " || id AS label FROM p;"#,
+    ];
+    shell(node, true, "shop", &schema).await;
+    let folder = tempfile::tempdir().expect("make a directory");
+    let [dump, file] = ["old.sql", "old.db"].map(|it| folder.path().join(it).display().to_string());
+    for path in [&dump, &file] {
+        tidemark(node, true, &["export", "shop", "-o", path]).await;
+    }
+    tidemark(node, true, &["import", "--create", "dump", &dump]).await;
+    tidemark(node, true, &["import", "--create", "file", &file]).await;
+    tidemark(node, true, &["db", "create", "read"]).await;
+    shell(node, true, "read", &[&format!(".read {dump}")]).await;
+    for database in ["dump", "file", "read"] {
+        let said = shell(node, true, database, &["SELECT label FROM v;"]).await;
+        assert!(said.contains("row 1") && !said.contains(WARNING), "{said}");
+        shell(node, false, database, &[QUERY]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_shell_says_how_long_a_temporary_table_lasts() {
     let cluster = with_table().await;
     let node = &cluster.replicas[0];
