@@ -4,9 +4,6 @@
 //! took another's name looks like its rebuild. But each statement raises the schema version by one. So a change of columns is
 //! trusted only if the visible changes account for all statements.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
-
 use tidemark_engine::table_layout;
 use tidemark_protocol::Failure;
 use tidemark_protocol::dump::quoted;
@@ -24,7 +21,7 @@ pub(crate) fn check(
     let altered = |name: &str| {
         let before = old
             .iter()
-            .find(|it| it.kind == "table" && it.name.eq_ignore_ascii_case(name))?;
+            .find(|it| it.is_table() && it.name.eq_ignore_ascii_case(name))?;
         Some([before, before.same_table_in(new)?])
     };
     let mut renamed = Vec::new();
@@ -53,7 +50,7 @@ pub(crate) fn check(
         };
         let name = &before.name;
         if new.iter().any(|it| {
-            it.kind == "table" && it.name.eq_ignore_ascii_case(name) && it.place != after.place
+            it.is_table() && it.name.eq_ignore_ascii_case(name) && it.place != after.place
         }) {
             return Err(refusal(
                 name,
@@ -125,24 +122,6 @@ pub(crate) fn visible_statements(old: &[Object], new: &[Object]) -> usize {
             && (it.belongs_to(&it.name) || has(new, &it.table))
     });
     made.sum::<usize>() + dropped.count()
-}
-
-/// Returns the names of the tables that so many statements may have made anew. A new table comes last in the schema, so it has
-/// the place of the old one only if all tables after that were made anew too.
-pub(crate) fn possibly_rebuilt(old: &[Object], new: &[Object], statements: usize) -> Vec<String> {
-    let places = BTreeSet::from_iter(new.iter().map(|it| (&it.name, it.place.0)));
-    let mut tables = Vec::from_iter(old.iter().filter(|it| it.kind == "table"));
-    tables.sort_by_key(|it| Reverse(it.place.0));
-    let mut needed = 0;
-    tables.retain(|it| {
-        let has_kept_place = places.contains(&(&it.name, it.place.0));
-        // SQLite creates its own tables, and those of a virtual table, without a statement.
-        let has_statement =
-            !it.name.starts_with("sqlite_") && !it.sql.starts_with("CREATE TABLE '");
-        needed += 2 * usize::from(has_kept_place && has_statement);
-        !has_kept_place || needed <= statements
-    });
-    Vec::from_iter(tables.into_iter().map(|it| it.name.clone()))
 }
 
 /// Returns how many statements it took to make objects anew under their names, which gives them other places in the schema.

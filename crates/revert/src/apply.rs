@@ -1,10 +1,9 @@
 //! Applies a plan in one transaction.
 //!
 //! 1. It creates the dropped tables.
-//! 2. It reverts the [`rows`] of each table, gives a dropped one its indexes and triggers, and checks the
-//!    [foreign keys](crate::foreign_keys).
-//! 3. It drops the created tables.
-//! 4. It rebuilds the search indexes whose content has changed.
+//! 2. It reverts the [`rows`] of each table, which its [search indexes](search) follow. It gives a
+//!    dropped one its indexes and triggers, and checks the [foreign keys](crate::foreign_keys).
+//! 3. It fills the dropped search indexes, and drops the created tables.
 //!
 //! Whether a row breaks a constraint may show only at the end of step 2. The transaction is then rolled back, and the next *pass*
 //! leaves that row as it is.
@@ -16,17 +15,15 @@ use std::collections::HashMap;
 use tidemark_engine::{Control, ExecuteError, Owner, Stamp};
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::node::SchemaEditKind;
-use tidemark_protocol::revert::RevertedTable;
-use tidemark_protocol::sql::external_content;
 use tidemark_protocol::{Failure, Rights, Transaction, ValueRef};
 
 use self::rows::TablePass;
 use crate::alterations::lacks;
 use crate::foreign_keys::ForeignKeys;
-use crate::plan::{Fate, Plan, TablePlan};
+use crate::plan::{Fate, Plan};
 use crate::schema::{Object, is_among};
 use crate::session::{Result, Session, Sql};
-use crate::{Report, Resources, refusal};
+use crate::{Report, Resources, refusal, search};
 
 /// Each further pass can find the rows that depend on those which the last one has left.
 const PASSES_MAX: usize = 12;
@@ -63,7 +60,6 @@ pub(crate) fn apply(
             let Some(answer) = decide(&report).map_err(ExecuteError::Refused)? else {
                 return Ok(Some(None));
             };
-            rebuild_searches(session, &report.tables)?;
             session
                 .owner
                 .commit_with_answer(stamp, control, &answer)
@@ -93,7 +89,7 @@ fn revert_rows(
             let problem = "a table of that name already exists. If this is not the dropped one, rename it first";
             return Err(ExecuteError::Refused(refusal(name, problem)));
         }
-        define(session, name, &table.then.sql)?;
+        session.define(name, &table.then.sql)?;
         if let Some(sequence) = sequence {
             let insert = Sql::new("INSERT INTO sqlite_sequence VALUES (")
                 .value(ValueRef::Text(name.as_bytes()));
@@ -111,18 +107,13 @@ fn revert_rows(
     };
     keys.begin_pass(session)?;
     let (known, mut tables) = (obstacles.entries.len(), Vec::new());
+    let (schema, mut notes) = (read_schema(session)?, plan.notes.clone());
     for table in &plan.tables {
-        tables.push(
-            TablePass::new(
-                plan,
-                table,
-                session,
-                keys,
-                &mut obstacles.entries,
-                resources.memory(),
-            )
-            .run()?,
-        );
+        let triggers = search::Triggers::create(session, plan, table, &schema)?;
+        let (entries, memory) = (&mut obstacles.entries, resources.memory());
+        let pass = TablePass::new(plan, table, session, keys, entries, memory);
+        tables.push(pass.run(!triggers.is_empty())?);
+        notes.extend(triggers.remove(session, &table.now.name)?);
         if let Fate::Dropped { objects, needs, .. } = &table.fate {
             for need in needs {
                 let present = column_names(session, &need.table)?;
@@ -132,21 +123,21 @@ fn revert_rows(
             }
             objects
                 .iter()
-                .try_for_each(|sql| define(session, &table.then.name, sql))?;
+                .try_for_each(|sql| session.define(&table.then.name, sql))?;
         }
     }
     if obstacles.entries.len() > known {
         return Ok(None);
     }
     keys.end_pass(session)?;
-    Ok((!keys.has_news).then(|| Report {
+    Ok((!keys.has_news).then_some(Report {
         later_transactions: plan.later_transactions,
         tables,
-        notes: plan.notes.clone(),
+        notes,
     }))
 }
 
-/// Drops each created table, unless it has rows or a newer definition needs it.
+/// Step 3. A created table is dropped, unless it has rows or a newer definition needs it.
 fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) -> Result<()> {
     let created = plan
         .tables
@@ -157,15 +148,12 @@ fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) ->
     schema.retain(|it| !is_among(&it.name, &plan.old_names) && !is_among(&it.table, &created));
     for (table, reverted) in plan.tables.iter().zip(&mut report.tables) {
         let name = &quoted(&table.now.name);
-        match table.fate {
-            Fate::Kept => report.notes.extend(doubts_about_keys(table, reverted)),
-            Fate::Dropped { .. } => {
+        match &table.fate {
+            Fate::Kept => {}
+            Fate::Dropped { index, .. } => {
+                index.restore(session, &table.now)?;
                 // This fails if a foreign key has lost its parent's unique index.
-                define(
-                    session,
-                    &table.now.name,
-                    &format!("PRAGMA foreign_key_check({name})"),
-                )?;
+                session.define(&table.now.name, format!("PRAGMA foreign_key_check({name})"))?;
                 reverted.schema = Some(SchemaEditKind::Created);
             }
             Fate::Created => {
@@ -181,7 +169,7 @@ fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) ->
                         .notes
                         .push(format!("The new table {name} stays, because {reason}.")),
                     None => {
-                        define(session, &table.now.name, &format!("DROP TABLE {name}"))?;
+                        session.define(&table.now.name, format!("DROP TABLE {name}"))?;
                         reverted.schema = Some(SchemaEditKind::Dropped);
                     }
                 }
@@ -191,51 +179,9 @@ fn finish_tables(plan: &Plan, session: &mut Session<'_>, report: &mut Report) ->
     Ok(())
 }
 
-/// Names what the net changes leave open about a table's rows: one transaction may have given a key to another row.
-fn doubts_about_keys(table: &TablePlan, reverted: &RevertedTable) -> impl Iterator<Item = String> {
-    let name = quoted(&table.now.name);
-    let rewritten = table.has_rewritten_row.then(|| format!(
-        "One later transaction has changed all other values of a row of {name}. It counts as the same row, even if that transaction has deleted it and inserted another under its key."
-    ));
-    let may_be_doubled =
-        table.has_deleted_rows && table.has_inserted_rows && reverted.counts.kept > 0;
-    rewritten.into_iter().chain(may_be_doubled.then(|| format!(
-        "The transaction has both deleted and inserted rows of {name}. If it has changed their keys, a row that stays for a conflict is then there under both keys."
-    )))
-}
-
-/// Rebuilds each full-text table that was created again, or whose external content may have changed.
-fn rebuild_searches(session: &mut Session<'_>, tables: &[RevertedTable]) -> Result<()> {
-    let changed = Vec::from_iter(
-        tables
-            .iter()
-            .filter(|it| it.changes())
-            .map(|it| it.name.clone()),
-    );
-    let schema = read_schema(session)?;
-    for index in &schema {
-        let content = external_content(&index.sql);
-        let content = content.and_then(|name| {
-            schema
-                .iter()
-                .find(|it| it.kind != "trigger" && it.name.eq_ignore_ascii_case(&name))
-        });
-        if content.is_some_and(|it| {
-            it.kind == "view" || is_among(&it.name, &changed) || is_among(&index.name, &changed)
-        }) {
-            let name = quoted(&index.name);
-            define(
-                session,
-                &index.name,
-                &format!("INSERT INTO {name} ({name}) VALUES ('rebuild')"),
-            )?;
-        }
-    }
-    Ok(())
-}
-
 fn read_schema(session: &mut Session<'_>) -> Result<Vec<Object>> {
-    let rows = session.texts("SELECT type, name, tbl_name, sql FROM sqlite_schema")?;
+    let rows =
+        session.texts("SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY rowid")?;
     Ok(Vec::from_iter(rows.into_iter().map(
         |[kind, name, table, sql]| Object {
             kind,
@@ -254,12 +200,4 @@ fn column_names(session: &mut Session<'_>, table: &str) -> Result<Vec<String>> {
         table.replace('\'', "''")
     );
     Ok(session.texts::<1>(&query)?.into_iter().flatten().collect())
-}
-
-/// Runs a statement without which a table cannot be reverted.
-fn define(session: &mut Session<'_>, table: &str, sql: &str) -> Result<()> {
-    match session.run(Sql::new(sql)) {
-        Err(ExecuteError::Sql(error)) => Err(ExecuteError::Refused(refusal(table, &error.message))),
-        ran => ran,
-    }
 }

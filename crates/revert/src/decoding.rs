@@ -4,17 +4,34 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use tidemark_engine::table_layout;
-use tidemark_protocol::{Failure, ValueRef};
-use tidemark_rows::{Change, Decoder, Options, Pages, Row, Sink, Table};
+use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, ValueRef};
+use tidemark_rows::{Change, Decoder, Options, Pages, Row, Sink, Table, u32_at};
 
+use crate::schema::is_among;
 use crate::states::undecoded;
 use crate::values;
 
-pub(crate) fn options(tables: Vec<String>) -> Options {
+fn options(tables: Vec<String>) -> Options {
     Options {
         tables: Some(tables),
         ..Options::default()
     }
+}
+
+pub(crate) fn open(pages: &dyn Pages, tables: &[String]) -> Result<Decoder, Failure> {
+    Decoder::open(pages, Arc::new(table_layout), options(tables.to_vec())).map_err(undecoded)
+}
+
+pub(crate) fn read_page(pages: &dyn Pages, page: PageNo) -> Result<[u8; PAGE_SIZE], Failure> {
+    let mut content = [0; PAGE_SIZE];
+    let read = pages.page(page, &mut content);
+    read.map_err(|source| undecoded(tidemark_rows::Error::Read { page, source }))?;
+    Ok(content)
+}
+
+/// Returns the number at an offset of the file's header.
+pub(crate) fn header(pages: &dyn Pages, at: usize) -> Result<u32, Failure> {
+    Ok(u32_at(&read_page(pages, PageNo(1))?, at))
 }
 
 pub(crate) fn key_of(row: Row<'_>) -> u128 {
@@ -53,18 +70,26 @@ pub(crate) fn decode(
     failure.map_or(decoded.map_err(undecoded), Err)
 }
 
-/// Reads all rows that these tables have in a state.
+/// Reads all rows that these tables have in a state. They may be the shadows of other tables.
 pub(crate) fn read_tables(
     pages: &dyn Pages,
     tables: Vec<String>,
     mut take: impl FnMut(Row<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    if tables.is_empty() {
+        return Ok(());
+    }
     let options = Options {
         shows_sequence: true,
-        ..options(tables)
+        ..options(tables.clone())
     };
+    let layouts = Arc::new(move |name: &str, sql: &str| {
+        let mut layout = table_layout(name, sql)?;
+        layout.shadows.take_if(|_| !is_among(name, &tables));
+        Ok::<_, String>(layout)
+    });
     decode(
-        |sink| Decoder::snapshot(pages, Arc::new(table_layout), options, sink).map(drop),
+        |sink| Decoder::snapshot(pages, layouts, options, sink).map(drop),
         |change| {
             let Change::Read(row) = change else {
                 return Ok(());

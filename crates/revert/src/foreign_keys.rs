@@ -1,18 +1,21 @@
-//! Finds the rows whose revert would break a foreign key.
+//! Finds the rows whose revert would break a foreign key, or give a row another parent.
 //!
 //! A pass writes with foreign keys off, and then looks for references without a parent. In the next pass, no row may take such a
 //! reference, and no parent may give up such a key. References that had no parent before the revert are left alone.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use tidemark_engine::ExecuteError;
 use tidemark_host::budget::WorkingMemory;
 use tidemark_protocol::dump::quoted;
+use tidemark_protocol::revert::OnConflict;
 use tidemark_protocol::{Failure, ValueRef};
 use tidemark_rows::Table;
 
+use crate::decision::Conflict;
 use crate::parents::Parent;
 use crate::plan::Plan;
+use crate::schema::column;
 use crate::session::{Result, Session, Sql};
 use crate::values::{self, differ, loose_hash};
 
@@ -21,11 +24,27 @@ const COLUMNS: &str = r#"SELECT t.name, '' || k.id, k."table", k."from",
         (SELECT name FROM pragma_table_xinfo(k."table") WHERE iif(k."to" IS NULL, pk = k.seq + 1, name = k."to" COLLATE NOCASE))
     FROM sqlite_schema t, pragma_foreign_key_list(t.name) k WHERE t.type = 'table' AND t.rootpage > 0 ORDER BY t.name, k.id, k.seq"#;
 /// The memory of a hash in a set that grows.
-const HASH_BYTES: usize = 40;
+const HASH_BYTES: usize = 64;
+/// The sides of a foreign key.
+pub(crate) const CHILD: usize = 0;
+pub(crate) const PARENT: usize = 1;
+/// For each side, why a row may be unable to go back, and why it certainly is.
+const REASONS: [[&str; 2]; 2] = [
+    [
+        "it refers to a row of {} that was written since, and whose key another row may have now",
+        "it refers to a row of {} that is missing or cannot go back, or whose key another row has now",
+    ],
+    [
+        "later rows, as in {}, refer to it, and another row may have had its key before",
+        "later rows, as in {}, refer to it",
+    ],
+];
 
 pub(crate) struct ForeignKeys {
     all: Vec<ForeignKey>,
     memory: WorkingMemory,
+    /// Whether a row that may be another one counts as the same.
+    overwrites: bool,
     /// Whether this pass has learned something, so that another must follow.
     pub(crate) has_news: bool,
 }
@@ -38,8 +57,9 @@ struct ForeignKey {
     orphans_before: Option<u64>,
     /// The hashes of the references that had no parent after some pass.
     missing: HashSet<u128>,
-    /// The hashes of the keys that now belong to other rows than the reverted references mean.
-    taken: HashSet<u128>,
+    /// For children, the hashes of the keys that other rows may have taken. For parents, those
+    /// of the keys that later references mean. With each, whether even overwriting respects it.
+    doubts: [HashMap<u128, bool>; 2],
 }
 
 struct Side {
@@ -66,15 +86,26 @@ impl ForeignKeys {
             is_written: false,
             orphans_before: None,
             missing: HashSet::new(),
-            taken: HashSet::new(),
+            doubts: Default::default(),
         });
         let mut keys = Self {
             all: all.collect(),
             memory,
+            overwrites: plan.conflicts == OnConflict::Overwrite,
             has_news: false,
         };
-        for (table, row) in plan.parents.iter().flat_map(Parent::taken) {
-            keys.note_taken(table, &row, None)?;
+        for (table, row, is_certain) in plan.parents.iter().flat_map(Parent::taken) {
+            keys.note(table, PARENT, [Some(&row), None], is_certain)?;
+        }
+        for table in &plan.tables {
+            let is_its = |it: &&mut ForeignKey| it.sides[PARENT].is(&table.now);
+            for key in keys.all.iter_mut().filter(is_its) {
+                let reserved = keys.memory.grow(table.children.len() * HASH_BYTES);
+                reserved.map_err(ExecuteError::Refused)?;
+                for (hash, is_unseen) in table.children.values() {
+                    *key.doubts[PARENT].entry(*hash).or_default() |= is_unseen;
+                }
+            }
         }
         Ok(keys)
     }
@@ -94,72 +125,71 @@ impl ForeignKeys {
         Ok(())
     }
 
-    /// Notes that a row is about to change. Returns why it must not, if so.
+    /// Notes that a row is about to change. Returns why it must not, if so. `is_other_row` says
+    /// that the two versions are known to be different rows.
     pub(crate) fn check(
         &mut self,
         table: &Table,
         [old, new]: [Option<&[ValueRef<'_>]>; 2],
-    ) -> Option<String> {
+        is_other_row: bool,
+    ) -> Option<Conflict> {
+        let mut found = Vec::new();
         for key in &mut self.all {
-            let [child, parent] = &key.sides;
-            for (side, [row, other]) in [(child, [new, old]), (parent, [old, new])] {
-                let Some(row) = row.filter(|_| side.table.eq_ignore_ascii_case(&table.name)) else {
+            for (side, [row, other]) in [(CHILD, [new, old]), (PARENT, [old, new])] {
+                let Some(row) = row.filter(|_| key.sides[side].is(table)) else {
                     continue;
                 };
-                // A virtual generated column has no stored value, so only the count of orphans covers it.
-                let Some(columns) = side.indexes_in(table) else {
-                    key.is_written = true;
-                    continue;
+                let doubts = &key.doubts[side];
+                // A virtual generated column has no stored value that could be compared.
+                let (changes, is_firm) = match key.sides[side].key_of(table, row) {
+                    None => (true, (!doubts.is_empty()).then_some(false)),
+                    Some(values) => {
+                        let changes = !key.sides[side].has_key(table, other, &values);
+                        let hash = loose_hash(values);
+                        let is_missing = (changes && key.missing.contains(&hash)).then_some(true);
+                        let doubt = doubts.get(&hash).copied();
+                        let doubt = match changes || is_other_row {
+                            true => doubt.map(|is_firm| is_firm || side == PARENT),
+                            false => doubt.filter(|_| side == PARENT),
+                        };
+                        (changes, is_missing.or(doubt))
+                    }
                 };
-                if other.is_some_and(|other| columns.iter().all(|at| !differ(row[*at], other[*at])))
-                {
-                    continue;
-                }
-                key.is_written = true;
-                let (hash, is_child) = (
-                    loose_hash(columns.iter().map(|at| row[*at])),
-                    std::ptr::eq(side, child),
-                );
-                let [child, parent] = [child, parent].map(|it| quoted(&it.table));
-                if is_child && key.taken.contains(&hash) {
-                    return Some(format!(
-                        "it refers to a row of {parent} whose key another row has now, or that cannot go back"
-                    ));
-                } else if key.missing.contains(&hash) {
-                    return Some(match is_child {
-                        true => format!("it refers to a row of {parent} that is missing"),
-                        false => format!("rows of {child} refer to it"),
-                    });
-                }
+                key.is_written |= changes;
+                found.extend(is_firm.map(|is_firm| {
+                    let reason = REASONS[side][usize::from(is_firm)];
+                    let other = quoted(&key.sides[1 - side].table);
+                    (is_firm, reason.replace("{}", &other))
+                }));
             }
         }
-        None
+        found.into_iter().max().map(|(is_firm, reason)| Conflict {
+            reason,
+            is_overwritten: self.overwrites && !is_firm,
+        })
     }
 
-    /// Notes that the old `row` stays away, because another has one of its keys. The keys that are as in `kept` still name it.
-    pub(crate) fn note_taken(
+    /// Notes that a parent's `row` stays away, or that a child's stays as it is. The keys that are
+    /// as in `other` are left out.
+    pub(crate) fn note(
         &mut self,
         table: &Table,
-        row: &[ValueRef<'_>],
-        kept: Option<&[ValueRef<'_>]>,
+        side: usize,
+        [row, other]: [Option<&[ValueRef<'_>]>; 2],
+        is_firm: bool,
     ) -> Result<()> {
-        for key in self
-            .all
-            .iter_mut()
-            .filter(|it| it.sides[1].table.eq_ignore_ascii_case(&table.name))
-        {
-            let hash = key.sides[1]
-                .indexes_in(table)
-                .filter(|columns| !columns.iter().any(|at| matches!(row[*at], ValueRef::Null)))
-                .filter(|columns| {
-                    kept.is_none_or(|kept| columns.iter().any(|at| differ(row[*at], kept[*at])))
-                })
-                .map(|columns| loose_hash(columns.iter().map(|at| row[*at])));
-            if hash.is_some_and(|hash| key.taken.insert(hash)) {
+        for key in self.all.iter_mut().filter(|it| it.sides[side].is(table)) {
+            let (doubts, side) = (&mut key.doubts[1 - side], &key.sides[side]);
+            let values = row.and_then(|it| side.key_of(table, it));
+            let values = values.filter(|it| !side.has_key(table, other, it));
+            let Some(values) = values.filter(|it| !it.contains(&ValueRef::Null)) else {
+                continue;
+            };
+            let hash = loose_hash(values);
+            if doubts.get(&hash) < Some(&is_firm) {
+                doubts.insert(hash, is_firm);
                 self.has_news = true;
-                self.memory
-                    .grow(HASH_BYTES)
-                    .map_err(ExecuteError::Refused)?;
+                (self.memory.grow(HASH_BYTES)).map_err(ExecuteError::Refused)?;
             }
         }
         Ok(())
@@ -209,14 +239,17 @@ impl ForeignKey {
 }
 
 impl Side {
-    fn indexes_in(&self, table: &Table) -> Option<Vec<usize>> {
-        let index = |name: &String| {
-            table
-                .layout
-                .columns
-                .iter()
-                .position(|it| it.name.eq_ignore_ascii_case(name))
-        };
-        self.columns.iter().map(index).collect()
+    fn is(&self, table: &Table) -> bool {
+        self.table.eq_ignore_ascii_case(&table.name)
+    }
+
+    fn key_of<'v>(&self, table: &Table, row: &[ValueRef<'v>]) -> Option<Vec<ValueRef<'v>>> {
+        let value = |name: &String| Some(row[column(table, name)?]);
+        self.columns.iter().map(value).collect()
+    }
+
+    fn has_key(&self, table: &Table, row: Option<&[ValueRef<'_>]>, key: &[ValueRef<'_>]) -> bool {
+        let own = row.and_then(|it| self.key_of(table, it));
+        own.is_some_and(|own| own.iter().zip(key).all(|(own, it)| !differ(*own, *it)))
     }
 }

@@ -1,59 +1,70 @@
-//! Follows the rows and tables of a plan through the transactions after it, and marks what they change.
+//! Follows the rows and tables of a plan through each transaction, and marks the rows.
 //!
-//! A row's present values cannot show that a value was changed and changed back, or that a key was deleted and used again. The
-//! marks do. A rebuild reports all rows as new, so it sets no marks: the present values then decide. A value that
-//! differs without a mark was changed by a rebuild, which may have given the key to another row.
+//! A row's present values cannot show that it was changed and changed back, or that its key was
+//! deleted and used again. The marks do. A rebuild with other columns reports all rows as new, so
+//! it sets no marks: a row is then the same only if all its values are.
 
 use std::collections::BTreeSet;
 
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::transaction::Backing as _;
-use tidemark_protocol::{Failure, PAGE_SIZE, PageNo, Position};
+use tidemark_protocol::{Failure, PageNo, Position};
 use tidemark_rows::{Change, Decoder, Pages, Row, Table};
 
-use crate::decoding::{decode, key_of, table_of};
+use crate::children::{Children, new_children};
+use crate::decoding::{decode, header, key_of, open, read_page, read_tables, table_of};
 use crate::plan::{Fate, Plan, TablePlan};
-use crate::schema::{Object, is_among};
-use crate::states::{undecoded, unwritable};
-use crate::{alterations, refusal, values};
+use crate::schema::{Object, column, is_among};
+use crate::states::unwritable;
+use crate::{Request, alterations, refusal, values};
 
-/// The mark of a value that was changed, and of its row.
+/// The mark of a row that a later transaction has changed, or replaced by another.
 pub(crate) const CHANGED: u8 = 1;
-/// The mark of a key whose row was deleted, or for which a row was inserted.
+/// The mark of a key whose row a later transaction has deleted, or for which it has inserted one.
 pub(crate) const REPLACED: u8 = 2;
 /// Joins another mark that a transaction after the preview has set.
 pub(crate) const UNSEEN: u8 = 4;
+/// Like [`REPLACED`], for the reverted transactions themselves.
+pub(crate) const REUSED: u8 = 8;
 
-/// The bytes of page 1 that have the schema version. A rebuild and a VACUUM raise it.
-const SCHEMA_VERSION: std::ops::Range<usize> = 40..44;
+/// Where the file's header has the schema version. A rebuild, a restore and a VACUUM raise it.
+const SCHEMA_VERSION: usize = 40;
 /// The bytes of a B-tree's page that have the number of its cells.
 const CELL_COUNT: std::ops::Range<usize> = 3..5;
 
 pub(crate) struct Follower {
     plan: Plan,
     decoder: Decoder,
+    children: Children,
+    /// The state after the reverted transactions, until it is reached.
+    end: Option<Position>,
     previewed: Option<Position>,
 }
 
-/// One later transaction.
-struct Step {
-    has_new_schema: bool,
-    /// [`UNSEEN`], or nothing.
-    unseen: u8,
+/// One transaction.
+pub(crate) struct Step<'s> {
+    /// The states before and after it.
+    pub(crate) states: [&'s dyn Pages; 2],
+    /// How many of its statements have changed the schema.
+    pub(crate) statements: usize,
+    /// It came after the preview.
+    pub(crate) is_unseen: bool,
     /// The indexes of the tables that it has rebuilt.
     rebuilt: Vec<usize>,
     /// Those in which it has renamed columns.
     renamed: Vec<usize>,
-    /// The names of the tables that it may have dropped and created alike, which looks like updates of their rows.
-    may_be_rebuilt: Vec<String>,
+    /// The last table from which it has deleted a row. A table's deletes are reported first.
+    deleted_from: Option<usize>,
 }
 
 impl Follower {
-    pub(crate) fn new(plan: Plan, decoder: Decoder, previewed: Option<Position>) -> Self {
+    pub(crate) fn new(plan: Plan, decoder: Decoder, request: &Request) -> Self {
         Self {
             plan,
             decoder,
-            previewed,
+            children: Children::default(),
+            end: Some(request.states[1]),
+            previewed: request.previewed,
         }
     }
 
@@ -65,46 +76,70 @@ impl Follower {
         written: &[PageNo],
         position: Position,
     ) -> Result<(), Failure> {
-        let is_seen = self.previewed.is_none_or(|it| it.reached(&position));
+        let is_later = self.end.is_none();
+        self.end.take_if(|it| position.reached(it));
         let statements = match written.contains(&PageNo(1)) {
-            true => schema_version(new)?.wrapping_sub(schema_version(old)?) as usize,
+            true => {
+                header(new, SCHEMA_VERSION)?.wrapping_sub(header(old, SCHEMA_VERSION)?) as usize
+            }
             false => 0,
         };
-        let (mut renamed, mut may_be_rebuilt) = (Vec::new(), Vec::new());
-        if statements > 0 {
-            let schemas = [&*Object::all_of(old)?, &*Object::all_of(new)?];
+        let (mut renamed, mut all) = (Vec::new(), [Vec::new(), Vec::new()]);
+        if is_later && statements > 0 {
+            all = [Object::all_of(old)?, Object::all_of(new)?];
+            let schemas = [&*all[0], &*all[1]];
             let [olds, news] = schemas.map(|all| BTreeSet::from_iter(all.iter().map(|it| &it.sql)));
             // A VACUUM moves the tables, but keeps their definitions.
             if statements > 1 || olds != news {
                 renamed = alterations::check(&self.plan.tables, schemas, statements)?;
             }
-            // Dropping something and making it again takes two statements, and may leave the schema as it was.
+            // Dropping something and making it again takes two statements, and may leave no trace.
             let visible = alterations::visible_statements(schemas[0], schemas[1]);
-            if statements >= visible + 2 {
-                may_be_rebuilt = alterations::possibly_rebuilt(schemas[0], schemas[1], statements);
-            }
             if statements >= visible + alterations::remaking_statements(schemas[0], schemas[1]) + 2
             {
                 self.check_last_columns(old, written, schemas)?;
             }
         }
         let mut step = Step {
-            has_new_schema: statements > 0,
-            unseen: if is_seen { 0 } else { UNSEEN },
+            states: [old, new],
+            statements,
+            is_unseen: self.previewed.is_some_and(|it| !it.reached(&position)),
             rebuilt: Vec::new(),
             renamed,
-            may_be_rebuilt,
+            deleted_from: None,
         };
-        let Self { plan, decoder, .. } = self;
-        plan.later_transactions += 1;
-        (plan.parents.iter_mut()).for_each(|it| it.begin_transaction(&step.may_be_rebuilt));
+        let Self {
+            plan,
+            decoder,
+            children,
+            ..
+        } = self;
+        plan.later_transactions += u64::from(is_later);
+        (plan.parents.iter_mut()).for_each(|it| it.begin_transaction());
         decode(
             |sink| decoder.advance(old, new, written.iter().copied(), sink),
             |change| {
-                plan.note_parents(change, old)?;
-                step.note(plan, change)
+                let goes_back = !is_later && !is_among(&table_of(change).name, &plan.left);
+                if !goes_back || matches!(change, Change::Rename { .. } | Change::Schema { .. }) {
+                    for parent in &mut plan.parents {
+                        parent.note(change, &step, &mut plan.memory)?;
+                    }
+                }
+                if goes_back {
+                    return step.note_reverted(plan, change);
+                }
+                let is_marked = is_later && step.note_later(plan, change)?;
+                children.note(plan, change, is_marked, step.is_unseen)
             },
-        )
+        )?;
+        let names = new_children(plan, [&all[0], &all[1]]);
+        if !names.iter().all(|it| is_among(it, &plan.followed)) {
+            plan.followed.extend(names.iter().cloned());
+            *decoder = open(new, &plan.followed)?;
+        }
+        read_tables(new, names, |row| {
+            children.note(plan, Change::Read(row), false, step.is_unseen)
+        })
     }
 
     /// Fails if a transaction may have dropped a table's last column and added it again, and that column must go back. Dropping a
@@ -129,7 +164,7 @@ impl Follower {
             });
             let object = before
                 .iter()
-                .find(|it| it.kind == "table" && it.name == table.now.name);
+                .find(|it| it.is_table() && it.name == table.now.name);
             let kept =
                 object.and_then(|it| it.same_table_in(after).filter(|new| new.name == it.name));
             let root = kept.and_then(|it| u32::try_from(it.place.1).ok().map(PageNo));
@@ -168,19 +203,27 @@ impl Follower {
     }
 }
 
-impl Step {
-    fn note(&mut self, plan: &mut Plan, change: Change<'_>) -> Result<(), Failure> {
-        let table = table_of(change);
-        let refers_to = |it: &&TablePlan| {
-            it.children_if_rekeyed
-                .as_ref()
-                .is_some_and(|all| is_among(&table.name, all))
+impl Step<'_> {
+    /// Notes the keys that one of the reverted transactions has freed or used.
+    fn note_reverted(&mut self, plan: &mut Plan, change: Change<'_>) -> Result<(), Failure> {
+        let name = &table_of(change).name;
+        let Some(at) = plan.tables.iter().position(|it| it.then.name == *name) else {
+            return Ok(());
         };
-        if let (Change::Create(_) | Change::Update { .. }, Some(parent)) =
-            (change, plan.tables.iter().find(refers_to))
-        {
-            return Err(parent.has_used_keys());
+        if let Change::Delete(row) = change {
+            self.deleted_from = Some(at);
+            mark(plan, at, row, REUSED)?;
+        } else if let Change::Create(row) = change {
+            plan.tables[at].may_have_new_keys |=
+                self.deleted_from == Some(at) && row.rowid.is_none();
+            mark(plan, at, row, REUSED)?;
         }
+        Ok(())
+    }
+
+    /// Notes a change of a later transaction. Returns whether it has marked a row.
+    fn note_later(&mut self, plan: &mut Plan, change: Change<'_>) -> Result<bool, Failure> {
+        let table = table_of(change);
         let find = |name: &str, is_gone| {
             let is_followed =
                 |it: &TablePlan| !matches!(it.fate, Fate::Dropped { .. }) && it.is_gone == is_gone;
@@ -194,103 +237,84 @@ impl Step {
         };
         let found = find(renamed, false).or_else(|| find(&table.name, true));
         let Some(at) = found.filter(|at| !self.rebuilt.contains(at)) else {
-            return Ok(());
+            return Ok(false);
         };
         let followed = &mut plan.tables[at];
-        followed.has_unseen_change |= self.unseen != 0;
+        followed.has_unseen_change |= self.is_unseen;
         // A table that takes the name of a dropped one ends a rebuild of several transactions.
         if followed.is_gone || matches!(change, Change::Truncate(_)) {
             self.rebuilt.push(at);
-            return followed.rebuild(table, self.renamed.contains(&at));
+            let is_altered = self.statements == 1 && !followed.is_gone;
+            followed.rebuild(table, self.renamed.contains(&at), is_altered)?;
+            return Ok(false);
         }
         if let Change::Delete(row) | Change::Update { before: row, .. } = change
-            && self.has_new_schema
+            && self.statements > 0
             && row.rowid.is_some()
             && followed.needs_rowids()
         {
             return Err(followed.lacks_key());
         }
-        match change {
-            Change::Drop(_) => followed.is_gone = true,
+        let (row, how) = match change {
+            Change::Drop(_) => {
+                followed.is_gone = true;
+                return Ok(false);
+            }
             Change::Rename { .. } | Change::Schema { .. } => {
                 followed.now = table.clone();
-                followed.check_lost_columns()?;
+                return followed.check_lost_columns().map(|()| false);
             }
-            Change::Truncate(_) | Change::Touched(_) | Change::Read(_) => {}
+            Change::Truncate(_) | Change::Touched(_) | Change::Read(_) => return Ok(false),
             Change::Create(row) => {
                 followed.note_return(row);
-                self.mark(plan, at, row, None)?;
+                (row, REPLACED)
             }
-            Change::Delete(row) => self.mark(plan, at, row, None)?,
-            Change::Update { before, after } => self.mark(plan, at, after, Some(before))?,
-        }
-        Ok(())
-    }
-
-    /// Marks the entry of a row. Only an update has the row as it was `before`.
-    fn mark(
-        &self,
-        plan: &mut Plan,
-        table: usize,
-        row: Row<'_>,
-        before: Option<Row<'_>>,
-    ) -> Result<(), Failure> {
-        let table = &mut plan.tables[table];
-        let Some(&offset) = table.by_key.get(&key_of(row)) else {
-            return Ok(());
+            Change::Delete(row) => (row, REPLACED),
+            // A key that keeps its row also keeps its rowid, unless a VACUUM has renumbered that.
+            Change::Update { before, after } => {
+                let keeps_rowid = before.stored_rowid == after.stored_rowid
+                    || self.statements > 0
+                    || table.layout.is_without_rowid;
+                (after, if keeps_rowid { CHANGED } else { REPLACED })
+            }
         };
-        if table.children_if_rekeyed.is_some() {
-            return Err(table.has_used_keys());
-        }
-        // A key that keeps its row also keeps its rowid, unless a VACUUM has renumbered that.
-        let before = before.filter(|it| {
-            it.stored_rowid == row.stored_rowid
-                || self.has_new_schema
-                || row.table.layout.is_without_rowid
-        });
-        let mut marks = plan.file.bytes()[offset..][..=table.columns.len()].to_vec();
-        marks[0] |= self.unseen | before.map_or(REPLACED, |_| CHANGED);
-        let (mut others, mut changed_others) = (0, 0);
-        let may_be_rebuilt = is_among(&table.now.name, &self.may_be_rebuilt);
-        table.may_be_rebuilt |= may_be_rebuilt;
-        for (then, now) in table.writable() {
-            let is_changed =
-                before.is_some_and(|it| values::differ(it.values[now], row.values[now]));
-            if is_changed && (table.updated[then] || !may_be_rebuilt) {
-                marks[1 + then] |= self.unseen | CHANGED;
-            }
-            if !table.updated[then] && !table.now.layout.key.contains(&now) {
-                others += 1;
-                changed_others += usize::from(is_changed);
-            }
-        }
-        table.has_rewritten_row |=
-            others > 1 && changed_others == others && table.updated.contains(&true);
-        plan.file
-            .overwrite(offset, &marks)
-            .map_err(|it| unwritable(&it))
+        mark(plan, at, row, how | if self.is_unseen { UNSEEN } else { 0 })
     }
+}
+
+/// Adds a mark to the entry with a row's key. Returns whether there is one.
+fn mark(plan: &mut Plan, table: usize, row: Row<'_>, mark: u8) -> Result<bool, Failure> {
+    let Some(&offset) = plan.tables[table].by_key.get(&key_of(row)) else {
+        return Ok(false);
+    };
+    let marks = plan.file.bytes()[offset] | mark;
+    let written = plan.file.overwrite(offset, &[marks]);
+    written.map(|()| true).map_err(|it| unwritable(&it))
 }
 
 impl TablePlan {
     /// Matches the columns of a new definition by their names, unless they have kept their places.
-    fn rebuild(&mut self, new: &Table, keeps_places: bool) -> Result<(), Failure> {
+    /// `is_altered` says that one statement has made the change, which so cannot be a rebuild.
+    fn rebuild(
+        &mut self,
+        new: &Table,
+        keeps_places: bool,
+        is_altered: bool,
+    ) -> Result<(), Failure> {
         let olds = std::mem::replace(&mut self.now, new.clone()).layout.columns;
         let news = &new.layout.columns;
         let is_new = |name: &str| !olds.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-        self.may_be_rebuilt |= !keeps_places;
-        for (then, column) in self.columns.iter_mut().enumerate() {
-            let Some(at) = column.filter(|_| !keeps_places) else {
+        let has_new_name = news.iter().any(|it| is_new(&it.name));
+        for place in &mut self.columns {
+            let Some(at) = place.filter(|_| !keeps_places) else {
                 continue;
             };
             let name = &olds[at].name;
-            *column = news
-                .iter()
-                .position(|it| it.name.eq_ignore_ascii_case(name));
-            if column.is_none() {
+            *place = column(new, name);
+            if place.is_none() {
                 self.lost.push(name.clone());
-                let successor = news.get(at).filter(|it| is_new(&it.name));
-                (self.successors).extend(successor.map(|it| (then, it.name.clone())));
+                // It may be all that told two rows apart.
+                self.is_in_doubt |= has_new_name || !is_altered;
             }
         }
         self.is_gone = false;
@@ -304,7 +328,6 @@ impl TablePlan {
             return Err(refusal(&new.name, "it was rebuilt since with another key"));
         }
         // A deleted row can do without a dropped column, but a new name may be that column's.
-        let has_new_name = news.iter().any(|it| is_new(&it.name));
         for (at, column) in self.then.layout.columns.iter().enumerate() {
             let is_needed = self.updated[at] || (self.has_deleted_rows && has_new_name);
             if self.columns[at].is_none() && is_needed && !column.is_generated {
@@ -320,30 +343,18 @@ impl TablePlan {
 
     /// Fails if a dropped column seems to be there again. A restore may have brought it back, with its values.
     fn check_lost_columns(&self) -> Result<(), Failure> {
-        let lost = self
-            .then
-            .layout
-            .columns
-            .iter()
-            .zip(&self.columns)
-            .filter(|it| it.1.is_none());
-        let lost = Vec::from_iter(lost.map(|it| &it.0.name).chain(&self.lost).cloned());
-        match self
-            .now
-            .layout
-            .columns
-            .iter()
-            .find(|it| self.has_deleted_rows && is_among(&it.name, &lost))
-        {
-            Some(column) => {
-                let problem = format!(
-                    "its column {} was dropped since, and the one that has got this name cannot be matched",
-                    quoted(&column.name)
-                );
-                Err(refusal(&self.now.name, &problem))
-            }
-            None => Ok(()),
-        }
+        let olds = self.then.layout.columns.iter().zip(&self.columns);
+        let lost = olds.filter(|it| it.1.is_none()).map(|it| &it.0.name);
+        let mut lost = lost.chain(&self.lost);
+        let Some(name) = lost.find(|it| self.has_deleted_rows && column(&self.now, it).is_some())
+        else {
+            return Ok(());
+        };
+        let problem = format!(
+            "its column {} was dropped since, and the one that has got this name cannot be matched",
+            quoted(name)
+        );
+        Err(refusal(&self.now.name, &problem))
     }
 
     /// Counts a new row that equals a deleted one without a key.
@@ -361,25 +372,8 @@ impl TablePlan {
         self.has_rows_without_key && !self.is_virtual()
     }
 
-    fn has_used_keys(&self) -> Failure {
-        let problem = "the transaction seems to have changed primary keys, and later ones have written those rows, or a table that refers to them";
-        refusal(&self.now.name, problem)
-    }
-
     fn lacks_key(&self) -> Failure {
         let problem = "its rows have no primary key, and a VACUUM or a change of the schema may have renumbered them since";
         refusal(&self.now.name, problem)
     }
-}
-
-fn schema_version(pages: &dyn Pages) -> Result<u32, Failure> {
-    let bytes = read_page(pages, PageNo(1))?[SCHEMA_VERSION].try_into();
-    Ok(u32::from_be_bytes(bytes.expect("four bytes")))
-}
-
-fn read_page(pages: &dyn Pages, page: PageNo) -> Result<[u8; PAGE_SIZE], Failure> {
-    let mut content = [0; PAGE_SIZE];
-    let read = pages.page(page, &mut content);
-    read.map_err(|source| undecoded(tidemark_rows::Error::Read { page, source }))?;
-    Ok(content)
 }

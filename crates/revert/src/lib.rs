@@ -1,11 +1,16 @@
 //! Undoes what some transactions did to rows, by one new transaction that keeps the later ones.
 //!
-//! 1. [`Revert::begin`] decodes the net change of the transactions into a *plan*: each row as it was before and after them.
-//! 2. [`Revert::follow`] replays the history since, and marks the rows and values of the plan that later transactions changed.
-//!    Writes go on meanwhile.
-//! 3. [`Revert::finish`] runs on the database's writer. It follows the last few transactions, committed or not, so none is
-//!    missed. It then applies the plan in a transaction without triggers and without the actions of foreign keys,
-//!    because the net change has their effects already.
+//! 1. [`Revert::begin`] makes a *plan*: each changed row, as it was before and after the
+//!    transactions.
+//! 2. [`Revert::follow`] replays those transactions and all later ones, one by one. It marks each
+//!    row that was written since, or whose key may have passed to another. Writes go on meanwhile.
+//! 3. [`Revert::finish`] runs on the database's writer. It follows the last few transactions,
+//!    committed or not, so none is missed. It then applies the plan without triggers and without
+//!    the actions of foreign keys, because the plan has their effects already. Only search
+//!    indexes follow by their triggers.
+//!
+//! The history has each transaction's pages, not its statements. A row that was updated thus looks
+//! like one whose key has passed to another row, and wherever that matters it is a conflict.
 //!
 //! Nothing is stored before step 3 ends. Its record commits like any other write, or is lost with the writes that it builds on.
 //!
@@ -13,6 +18,7 @@
 
 mod alterations;
 mod apply;
+mod children;
 mod decision;
 mod decoding;
 mod foreign_keys;
@@ -20,6 +26,7 @@ mod later;
 mod parents;
 mod plan;
 mod schema;
+mod search;
 mod session;
 mod states;
 mod values;
@@ -87,10 +94,10 @@ impl Revert {
             let states = [&*old, &*new].map(|it| resources.bounded(it));
             let [old, new] = &states;
             let (plan, decoder) = Plan::decode(old, new, &written, &request, &resources)?;
-            Ok((Follower::new(plan, decoder, request.previewed), resources))
+            Ok((Follower::new(plan, decoder, &request), resources))
         })
         .await?;
-        let replay = Replay::begin(past, database, after, &resources.folder).await?;
+        let replay = Replay::begin(past, database, before, &resources.folder).await?;
         Ok(Self {
             follower,
             replay,
@@ -98,7 +105,7 @@ impl Revert {
         })
     }
 
-    /// Returns the state up to which the later transactions were followed.
+    /// Returns the state up to which the transactions were followed.
     pub fn position(&self) -> Position {
         self.replay.position()
     }

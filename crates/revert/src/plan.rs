@@ -9,11 +9,12 @@ use tidemark_host::budget::WorkingMemory;
 use tidemark_protocol::revert::OnConflict;
 use tidemark_protocol::transaction::Backing as _;
 use tidemark_protocol::{Failure, ValueRef};
-use tidemark_rows::{Change, Pages, Row, Table};
+use tidemark_rows::{Row, Table};
 
 use crate::decoding::key_of;
 use crate::parents::Parent;
 use crate::schema::Reference;
+use crate::search::DroppedIndex;
 use crate::states::unwritable;
 use crate::values;
 
@@ -24,16 +25,20 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Plan {
     pub(crate) tables: Vec<TablePlan>,
+    /// The names of the changed tables that are not reverted as rows.
+    pub(crate) left: Vec<String>,
+    /// The names of the tables whose changes are decoded.
+    pub(crate) followed: Vec<String>,
     pub(crate) parents: Vec<Parent>,
     pub(crate) conflicts: OnConflict,
     /// The names of the objects that existed before the transactions.
     pub(crate) old_names: Vec<String>,
     pub(crate) notes: Vec<String>,
     pub(crate) later_transactions: u64,
-    /// Each entry has a mark for the row, one for each column, and the values that [`Plan::entry`] reads.
+    /// Each entry has a mark, and the values that [`Plan::entry`] reads.
     pub(crate) file: Spill,
     unwritten: Vec<u8>,
-    memory: WorkingMemory,
+    pub(crate) memory: WorkingMemory,
 }
 
 pub(crate) struct TablePlan {
@@ -45,17 +50,13 @@ pub(crate) struct TablePlan {
     pub(crate) columns: Vec<Option<usize>>,
     /// The last names of the columns of `then` that were dropped since.
     pub(crate) lost: Vec<String>,
-    /// A later transaction may have rebuilt the table.
-    pub(crate) may_be_rebuilt: bool,
-    /// The columns of `then` whose place a rebuild has given to a new name, each with that name.
-    pub(crate) successors: Vec<(usize, String)>,
+    /// A later change of the schema has left open whether any key still has the same row.
+    pub(crate) is_in_doubt: bool,
     pub(crate) fate: Fate,
     /// A later transaction has dropped the table.
     pub(crate) is_gone: bool,
     /// A transaction after the preview has changed the table.
     pub(crate) has_unseen_change: bool,
-    /// One later transaction has changed all other values of an updated row.
-    pub(crate) has_rewritten_row: bool,
     /// The offsets of the entries in the file.
     pub(crate) entries: Vec<usize>,
     pub(crate) by_key: HashMap<u128, usize>,
@@ -64,9 +65,11 @@ pub(crate) struct TablePlan {
     pub(crate) has_deleted_rows: bool,
     pub(crate) has_inserted_rows: bool,
     pub(crate) has_rows_without_key: bool,
-    /// If the transactions seem to have changed keys, the tables that refer to this one. The plan then has a row under two keys,
-    /// so it holds only while no later write has used either.
-    pub(crate) children_if_rekeyed: Option<Vec<String>>,
+    /// One of the transactions has both deleted and inserted rows, as a change of their keys does.
+    pub(crate) may_have_new_keys: bool,
+    /// For each [child](crate::children) that was written since, the hash of the key that it refers
+    /// to, and whether that was after the preview.
+    pub(crate) children: HashMap<u128, (u128, bool)>,
     /// For the hash of each deleted row without a key, how many equal rows were inserted since.
     pub(crate) returned: HashMap<u128, u64>,
 }
@@ -82,13 +85,14 @@ pub(crate) enum Fate {
         needs: Vec<Reference>,
         /// Its counter of AUTOINCREMENT.
         sequence: Option<i64>,
+        index: DroppedIndex,
     },
 }
 
 /// One changed row.
 pub(crate) struct Entry<'p> {
-    /// What later transactions did to the row, and then to each of its columns: see [`crate::later`].
-    pub(crate) marks: &'p [u8],
+    /// What was seen of the row: see [`crate::later`].
+    pub(crate) mark: u8,
     /// Whether only its rowid identifies the row.
     pub(crate) lacks_key: bool,
     pub(crate) before: Option<Version<'p>>,
@@ -103,14 +107,6 @@ pub(crate) struct Version<'v> {
 }
 
 impl Plan {
-    pub(crate) fn note_parents(
-        &mut self,
-        change: Change<'_>,
-        old: &dyn Pages,
-    ) -> Result<(), Failure> {
-        (self.parents.iter_mut()).try_for_each(|it| it.note(change, old, &mut self.memory))
-    }
-
     fn table(&mut self, table: &Table) -> &mut TablePlan {
         let known = self
             .tables
@@ -149,8 +145,7 @@ impl Plan {
             }
         }
         let to = &mut self.unwritten;
-        to.resize(to.len() + 1 + row.values.len(), 0);
-        to.push(u8::from(row.rowid.is_some()));
+        to.extend([0, u8::from(row.rowid.is_some())]);
         for version in [before, after] {
             values::put(
                 to,
@@ -174,8 +169,8 @@ impl Plan {
 
     pub(crate) fn entry(&self, table: &TablePlan, offset: usize) -> Entry<'_> {
         let count = table.columns.len();
-        let (marks, rest) = self.file.bytes()[offset..].split_at(1 + count);
-        let mut values = values::read(&rest[1..]);
+        let (head, rest) = self.file.bytes()[offset..].split_at(2);
+        let mut values = values::read(rest);
         let mut version = || {
             let ValueRef::Integer(rowid) = values.next()? else {
                 return None;
@@ -184,8 +179,8 @@ impl Plan {
             Some(Version { rowid, values })
         };
         Entry {
-            marks,
-            lacks_key: rest[0] == 1,
+            mark: head[0],
+            lacks_key: head[1] == 1,
             before: version(),
             after: version(),
         }
@@ -200,19 +195,18 @@ impl TablePlan {
             now: table.clone(),
             columns: (0..count).map(Some).collect(),
             lost: Vec::new(),
-            may_be_rebuilt: false,
-            successors: Vec::new(),
+            is_in_doubt: false,
             fate: Fate::Kept,
             is_gone: false,
             has_unseen_change: false,
-            has_rewritten_row: false,
             entries: Vec::new(),
             by_key: HashMap::new(),
             updated: vec![false; count],
             has_deleted_rows: false,
             has_inserted_rows: false,
             has_rows_without_key: false,
-            children_if_rekeyed: None,
+            may_have_new_keys: false,
+            children: HashMap::new(),
             returned: HashMap::new(),
         }
     }
@@ -220,6 +214,11 @@ impl TablePlan {
     /// The rowids of a virtual table are keys, since they usually name the rows of another table.
     pub(crate) fn is_virtual(&self) -> bool {
         self.then.layout.shadows.is_some()
+    }
+
+    /// Whether a present row has all values of a version.
+    pub(crate) fn equals(&self, version: &Version<'_>, row: &Version<'_>) -> bool {
+        (self.writable()).all(|(then, now)| !values::differ(version.values[then], row.values[now]))
     }
 
     /// Returns the indexes in `then` and in `now` of each column that can be written.

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::Failure;
 use tidemark_protocol::sql::{tokens, unquoted};
-use tidemark_rows::{Pages, schema_rows};
+use tidemark_rows::{Pages, Table, schema_rows};
 
 use crate::states::undecoded;
 
@@ -53,23 +53,15 @@ impl Object {
 
     /// Returns what its foreign keys refer to.
     pub(crate) fn parents(&self) -> Vec<Reference> {
-        let words = Vec::from_iter(tokens(&self.sql));
-        let starts = (1..words.len()).filter(|at| words[at - 1].is("references"));
-        let reference = |at: usize| {
-            let has_list = words.get(at + 1).is_some_and(|it| it.is("("));
-            let list = words
-                .iter()
-                .skip(at + 2)
-                .take_while(|it| has_list && !it.is(")"));
-            Reference {
-                table: unquoted(words[at].text).to_ascii_lowercase(),
-                columns: list
-                    .step_by(2)
-                    .map(|it| unquoted(it.text).to_ascii_lowercase())
-                    .collect(),
-            }
-        };
-        starts.map(reference).collect()
+        Vec::from_iter(foreign_keys(&self.sql).into_iter().map(|it| it.1))
+    }
+
+    pub(crate) fn refers_to(&self, tables: &[String]) -> bool {
+        self.parents().iter().any(|it| is_among(&it.table, tables))
+    }
+
+    pub(crate) fn is_table(&self) -> bool {
+        self.kind == "table"
     }
 
     pub(crate) fn belongs_to(&self, table: &str) -> bool {
@@ -80,6 +72,40 @@ impl Object {
     pub(crate) fn mentions(&self, name: &str) -> bool {
         tokens(&self.sql).any(|it| unquoted(it.text).eq_ignore_ascii_case(name))
     }
+}
+
+/// Returns the columns of each foreign key in a table's definition, and what they refer to.
+pub(crate) fn foreign_keys(sql: &str) -> Vec<(Vec<String>, Reference)> {
+    let words = Vec::from_iter(tokens(sql));
+    let name = |at: usize| unquoted(words[at].text).to_ascii_lowercase();
+    let list = |open: usize| {
+        let has_list = words.get(open).is_some_and(|it| it.is("("));
+        let inner = (open + 1..words.len()).take_while(|at| has_list && !words[*at].is(")"));
+        Vec::from_iter(
+            inner
+                .filter(|at| words[at - 1].is_any(&["(", ","]))
+                .map(name),
+        )
+    };
+    let key = |at: usize| {
+        let start = words[..at]
+            .iter()
+            .rposition(|it| it.is("foreign") || (it.depth == 1 && it.is_any(&["(", ","])))?;
+        let own = match words[start].is("foreign") {
+            true => list(start + 2),
+            false => vec![name(start + 1)],
+        };
+        let (table, columns) = (name(at), list(at + 1));
+        Some((own, Reference { table, columns }))
+    };
+    let starts = (1..words.len()).filter(|at| words[at - 1].is("references"));
+    starts.filter_map(key).collect()
+}
+
+/// Returns the index of the stored column with this name.
+pub(crate) fn column(table: &Table, name: &str) -> Option<usize> {
+    let mut columns = table.layout.columns.iter();
+    columns.position(|it| it.name.eq_ignore_ascii_case(name))
 }
 
 pub(crate) fn is_among(name: &str, names: &[String]) -> bool {

@@ -4,11 +4,12 @@ use tidemark_engine::{Control, ExecuteError, Owner};
 use tidemark_protocol::connection_state::FOREIGN_KEYS;
 use tidemark_protocol::dump::quoted;
 use tidemark_protocol::render::{AnswerLimit, ResultSink};
+use tidemark_protocol::sql::tokens;
 use tidemark_protocol::{ConnectionState, Rights, Statement, Value, ValueRef};
 use tidemark_rows::Table;
 
 use crate::plan::Version;
-use crate::values;
+use crate::{refusal, values};
 
 pub(crate) type Result<T> = std::result::Result<T, ExecuteError>;
 
@@ -80,6 +81,21 @@ pub(crate) fn rowid_of(table: &Table, rowid: i64) -> (&'static str, ValueRef<'st
     (table.rowid_name(), ValueRef::Integer(rowid))
 }
 
+/// Returns the names of the stored columns, each after a comma.
+pub(crate) fn column_list(table: &Table) -> String {
+    let columns = table.layout.columns.iter();
+    String::from_iter(columns.map(|it| format!(", {}", quoted(&it.name))))
+}
+
+/// Returns the clause that overrides a table's own way to resolve conflicts, which might delete
+/// other rows. Other tables get none, since it would also override those in triggers.
+pub(crate) fn or_abort(table: &Table) -> &'static str {
+    match tokens(&table.sql).any(|it| it.is("conflict")) {
+        true => "OR ABORT",
+        false => "",
+    }
+}
+
 impl<'o> Session<'o> {
     pub(crate) fn new(owner: &'o mut Owner, rights: Rights, control: &'o Control) -> Self {
         let mut connection = ConnectionState::default();
@@ -106,6 +122,14 @@ impl<'o> Session<'o> {
         self.query(sql, &mut |_| ())
     }
 
+    /// Runs a statement without which a table cannot be reverted.
+    pub(crate) fn define(&mut self, table: &str, sql: impl Into<String>) -> Result<()> {
+        match self.run(Sql::new(sql)) {
+            Err(ExecuteError::Sql(it)) => Err(ExecuteError::Refused(refusal(table, &it.message))),
+            ran => ran,
+        }
+    }
+
     /// Returns the rows of a query whose values are texts. Any other value is empty.
     pub(crate) fn texts<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>> {
         let mut rows = Vec::new();
@@ -130,12 +154,7 @@ impl<'o> Session<'o> {
         } else {
             table.rowid_name()
         };
-        let columns = String::from_iter(
-            layout
-                .columns
-                .iter()
-                .map(|it| format!(", {}", quoted(&it.name))),
-        );
+        let columns = column_list(table);
         let sql = Sql::new(format!(
             "SELECT {rowid}{columns} FROM {} WHERE ",
             quoted(&table.name)
@@ -153,11 +172,11 @@ impl<'o> Session<'o> {
         Ok(found)
     }
 
-    /// Inserts a row. The table's own way to resolve conflicts does not apply, since it might delete other rows.
     pub(crate) fn insert(&mut self, table: &Table, values: &[(&str, ValueRef<'_>)]) -> Result<()> {
         let names = Vec::from_iter(values.iter().map(|(name, _)| quoted(name))).join(", ");
         let start = Sql::new(format!(
-            "INSERT OR ABORT INTO {} ({names}) VALUES (",
+            "INSERT {} INTO {} ({names}) VALUES (",
+            or_abort(table),
             quoted(&table.name)
         ));
         let add = |sql: Sql, (at, (_, value)): (usize, &(_, _))| {

@@ -2,6 +2,7 @@
 
 mod identity;
 mod replay;
+mod search;
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -61,6 +62,12 @@ impl Shop {
         self.succeed("revert", body).await
     }
 
+    /// Returns the notes of a preview, as one text.
+    async fn notes(&self, transaction: &str) -> String {
+        let body = json!({ "transaction": transaction });
+        self.succeed("revert_preview", body).await["notes"].to_string()
+    }
+
     /// Asserts that a revert is refused with these words.
     async fn refuses(&self, transaction: &str, words: &str) {
         let body = json!({ "transaction": transaction });
@@ -92,21 +99,22 @@ const ORDERS: &str = "
     INSERT INTO items VALUES (1, 'tea'), (1, 'jam'), (2, 'oil')";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_go_back_unless_they_were_changed_since() {
+async fn rows_go_back_unless_they_were_written_since() {
     let cells = start().await;
     for (conflicts, rows) in [
-        ("keep", "1,10,x 2,25,b"),
-        ("overwrite", "1,10,x 2,20,b 3,30,c"),
+        ("keep", "1,0,x 2,25,b 4,40,d"),
+        ("overwrite", "1,10,x 2,20,b 3,30,c 4,40,d"),
     ] {
         let shop = Shop::new(&cells, conflicts, PRICES).await;
+        shop.write("INSERT INTO t VALUES (4, 40, 'd')").await;
         let mistake = shop.write("UPDATE t SET price = 0").await;
         shop.write("UPDATE t SET note = 'x' WHERE id = 1; UPDATE t SET price = 25 WHERE id = 2; DELETE FROM t WHERE id = 3").await;
-        shop.refuses(&mistake, "conflicts in 2 of the rows").await;
+        shop.refuses(&mistake, "conflicts in 3 of the rows").await;
         let reverted = shop.revert(&mistake, conflicts).await;
         assert_eq!(shop.rows("SELECT * FROM t").await, rows);
         shop.revert(reverted["bookmark"].as_str().expect("a bookmark"), "stop")
             .await;
-        assert_eq!(shop.rows("SELECT * FROM t").await, "1,0,x 2,25,b");
+        assert_eq!(shop.rows("SELECT * FROM t").await, "1,0,x 2,25,b 4,0,d");
     }
 }
 
@@ -292,37 +300,15 @@ async fn a_rowid_is_no_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn search_indexes_follow_their_content() {
+async fn the_preview_names_a_reset_counter_and_a_new_user_version() {
     let cells = start().await;
-    let fill = "CREATE TABLE t (id INTEGER PRIMARY KEY, body);
-        CREATE VIRTUAL TABLE outer_index USING fts5(body, content='t', content_rowid='id');
-        CREATE VIRTUAL TABLE own_index USING fts5(body);
-        CREATE VIRTUAL TABLE boxes USING rtree(id, low, high);
-        CREATE TRIGGER added AFTER INSERT ON t BEGIN
-            INSERT INTO outer_index (rowid, body) VALUES (new.id, new.body); INSERT INTO own_index (rowid, body) VALUES (new.id, new.body); END;
-        CREATE TRIGGER changed AFTER UPDATE ON t BEGIN
-            INSERT INTO outer_index (outer_index, rowid, body) VALUES ('delete', old.id, old.body);
-            INSERT INTO outer_index (rowid, body) VALUES (new.id, new.body); UPDATE own_index SET body = new.body WHERE rowid = new.id; END;
-        INSERT INTO t VALUES (1, 'bread'), (2, 'jam')";
-    let shop = Shop::new(&cells, "shop", fill).await;
+    let shop = Shop::new(&cells, "shop", ORDERS).await;
     let mistake = shop
-        .write("UPDATE t SET body = 'cheese'; INSERT INTO boxes VALUES (1, 0, 1)")
+        .write("DELETE FROM orders; DELETE FROM sqlite_sequence; PRAGMA user_version = 7")
         .await;
-    shop.write("INSERT INTO t VALUES (3, 'bread')").await;
-    shop.refuses(&mistake, r#"table "boxes" cannot be reverted"#)
-        .await;
-    shop.succeed("revert", json!({ "transaction": mistake, "tables": ["T"] }))
-        .await;
-    for index in ["outer_index", "own_index"] {
-        assert_eq!(
-            shop.rows(&format!("SELECT rowid FROM {index}('bread OR cheese')"))
-                .await,
-            "1 3"
-        );
-        shop.write(&format!(
-            "INSERT INTO {index} ({index}, rank) VALUES ('integrity-check', 1)"
-        ))
-        .await;
+    let notes = shop.notes(&mistake).await;
+    for words in ["was lowered from 3", "user_version was changed from 0 to 7"] {
+        assert!(notes.contains(words), "{notes}");
     }
 }
 

@@ -378,8 +378,13 @@ impl Connection {
         self.switch(c::SQLITE_DBCONFIG_ENABLE_FKEY, enforced)
     }
 
-    /// Keeps all stored triggers from firing, for as long as the connection lasts.
+    /// Keeps all stored triggers from firing, for as long as the connection lasts. Temporary ones
+    /// still fire, and may be created even under D1's limits.
     pub(crate) fn disable_triggers(&self) -> Result<(), Code> {
+        self.set_policy(Policy {
+            as_d1: false,
+            ..self.policy()
+        });
         self.switch(c::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
     }
 

@@ -4,7 +4,7 @@
 //! 2. Updates may swap unique values. So the rows whose update has broken a unique index are all deleted, and inserted again.
 //! 3. The deleted rows come back. They keep their rowids, and those whose rowid is taken come last.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use tidemark_engine::ExecuteError;
 use tidemark_host::budget::WorkingMemory;
@@ -14,18 +14,17 @@ use tidemark_protocol::dump::quoted;
 use tidemark_protocol::revert::{RevertConflict, RevertedTable};
 use tidemark_rows::literal;
 
-use crate::decision::{Action, Assignments, Conflict, decide};
-use crate::foreign_keys::ForeignKeys;
+use crate::decision::{Action, Assignments, Conflict, all_values, decide};
+use crate::foreign_keys::{CHILD, ForeignKeys, PARENT};
+use crate::later::{REPLACED, REUSED};
 use crate::plan::{Entry, Plan, TablePlan, Version};
-use crate::session::{Result, Session, Sql, rowid_of};
-use crate::values;
+use crate::session::{Result, Session, Sql, or_abort, rowid_of};
+use crate::{refusal, values};
 
 /// How many rows of each kind of change, and how many conflicts, are shown for a table.
 const EXAMPLES_MAX: u64 = 5;
 /// The memory of an entry in a list or a hash table, besides its bytes.
 const ENTRY_BYTES: usize = 96;
-/// SQLite's codes for a value that another row has.
-const DUPLICATE_CODES: [&str; 2] = ["SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY"];
 
 pub(super) struct TablePass<'p, 'o> {
     plan: &'p Plan,
@@ -40,6 +39,10 @@ pub(super) struct TablePass<'p, 'o> {
     swapped: Vec<(usize, [Vec<u8>; 2])>,
     /// The entries that need a new rowid.
     displaced: Vec<usize>,
+    /// The hashes of the rows with a conflict, without their keys, as the transactions left them.
+    conflicting: HashSet<u128>,
+    /// Triggers keep a search index, which may know the rows by their present rowids.
+    is_indexed: bool,
     report: RevertedTable,
 }
 
@@ -63,6 +66,8 @@ impl<'p, 'o> TablePass<'p, 'o> {
             returned: HashMap::new(),
             swapped: Vec::new(),
             displaced: Vec::new(),
+            conflicting: HashSet::new(),
+            is_indexed: false,
             report: RevertedTable {
                 name,
                 ..RevertedTable::default()
@@ -70,7 +75,8 @@ impl<'p, 'o> TablePass<'p, 'o> {
         }
     }
 
-    pub(super) fn run(mut self) -> Result<RevertedTable> {
+    pub(super) fn run(mut self, is_indexed: bool) -> Result<RevertedTable> {
+        self.is_indexed = is_indexed;
         self.revert_all(|it| it.before.is_none())?;
         self.revert_all(|it| it.before.is_some() && it.after.is_some())?;
         self.swap()?;
@@ -78,7 +84,34 @@ impl<'p, 'o> TablePass<'p, 'o> {
         for offset in std::mem::take(&mut self.displaced) {
             self.revert(offset, false)?;
         }
-        Ok(self.report)
+        self.check_keys().map(|()| self.report)
+    }
+
+    /// Fails if there is a conflict, and the transactions may have given rows other keys. Two
+    /// entries are then one row, which would be lost or doubled if only one of them went back.
+    fn check_keys(&self) -> Result<()> {
+        let (table, report) = (self.table, &self.report);
+        let Some(RevertConflict { key, reason }) = report.conflicts.first() else {
+            return Ok(());
+        };
+        let mut olds = (table.entries.iter()).filter_map(|it| self.plan.entry(table, *it).before);
+        let has_moved = !table.then.layout.key.is_empty()
+            && olds.any(|it| self.conflicting.contains(&self.content(&it)));
+        if !has_moved && !(table.may_have_new_keys && report.counts.kept > 0) {
+            return Ok(());
+        }
+        let problem = format!(
+            "the transaction may have changed primary keys, so its rows can only go back together, and there are conflicts: where {key}, {reason}"
+        );
+        Err(ExecuteError::Refused(refusal(&table.now.name, &problem)))
+    }
+
+    /// Returns the hash of a row without its key.
+    fn content(&self, row: &Version<'_>) -> u128 {
+        let layout = &self.table.then.layout;
+        let is_value = |at: &usize| !layout.key.contains(at) && !layout.columns[*at].is_generated;
+        let columns = (0..row.values.len()).filter(is_value);
+        values::hash(columns.map(|at| row.values[at]))
     }
 
     fn revert_all(&mut self, is_due: fn(&Entry<'_>) -> bool) -> Result<()> {
@@ -108,55 +141,45 @@ impl<'p, 'o> TablePass<'p, 'o> {
             has_returned,
             self.plan.conflicts,
         );
-        if let Some(before) = entry.before.as_ref().filter(|_| decision.is_key_taken) {
-            let old = Vec::from_iter(
-                table
-                    .writable()
-                    .map(|(then, now)| (now, before.values[then])),
-            );
-            self.keys
-                .note_taken(&table.now, &self.merged(None, &old), None)?;
-        }
+        let values = present.as_ref().map(|it| &*it.values);
         if let Some(action) = &decision.action {
-            let mut is_duplicate = self.obstacles.contains_key(&offset);
-            let obstacle = match self.write((offset, entry), action, present.as_ref(), keeps_rowid)
-            {
-                Err(ExecuteError::Sql(error))
-                    if error.code == "SQLITE_CONSTRAINT_ROWID" && keeps_rowid =>
-                {
-                    self.displaced.push(offset);
-                    return self.reserve(0);
-                }
-                Err(ExecuteError::Sql(error)) if error.code.starts_with("SQLITE_CONSTRAINT") => {
-                    is_duplicate = DUPLICATE_CODES.contains(&error.code);
-                    Some(error.message)
-                }
-                written => written?,
-            };
-            match obstacle {
-                Some(reason) => {
-                    if let Action::Insert(old) | Action::Update(old) = action
-                        && is_duplicate
+            let new = action.assignments();
+            let new = new.map(|it| self.merged(present.as_ref(), it));
+            let is_other_row = entry.mark & (REPLACED | REUSED) != 0 || table.may_have_new_keys;
+            let known = self.obstacles.get(&offset).cloned().map(Conflict::firm);
+            let rows = [values, new.as_deref()];
+            let mut obstacle = known.or_else(|| self.keys.check(&table.now, rows, is_other_row));
+            if obstacle.as_ref().is_none_or(|it| it.is_overwritten) {
+                match self.write((offset, entry), action, present.as_ref(), keeps_rowid) {
+                    Err(ExecuteError::Sql(error))
+                        if error.code == "SQLITE_CONSTRAINT_ROWID" && keeps_rowid =>
                     {
-                        let (old, kept) = (
-                            self.merged(present.as_ref(), old),
-                            present.as_ref().map(|it| &*it.values),
-                        );
-                        self.keys.note_taken(&table.now, &old, kept)?;
+                        self.displaced.push(offset);
+                        return self.reserve(0);
                     }
-                    decision.conflict = Some(Conflict {
-                        reason,
-                        is_overwritten: false,
-                    })
+                    Err(ExecuteError::Sql(error))
+                        if error.code.starts_with("SQLITE_CONSTRAINT") =>
+                    {
+                        obstacle = Some(Conflict::firm(error.message));
+                    }
+                    written => written.map(|()| self.count(key, action, present.as_ref()))?,
                 }
-                None => self.count(key, action, present.as_ref()),
             }
+            decision.conflict = obstacle.or(decision.conflict);
         }
-        if let Some(Conflict {
-            reason,
-            is_overwritten,
-        }) = decision.conflict
-        {
+        if let Some(conflict) = decision.conflict {
+            let (reason, is_overwritten) = (conflict.reason, conflict.is_overwritten);
+            if let Some(after) = &entry.after {
+                self.reserve(0)?;
+                self.conflicting.insert(self.content(after));
+            }
+            let is_back = |old| present.as_ref().is_some_and(|it| table.equals(old, it));
+            if !is_overwritten && !entry.before.as_ref().is_some_and(is_back) {
+                let old = entry.before.as_ref();
+                let old = old.map(|it| self.merged(None, &all_values(table, it)));
+                (self.keys).note(&table.now, PARENT, [old.as_deref(), None], true)?;
+                (self.keys).note(&table.now, CHILD, [values, old.as_deref()], false)?;
+            }
             let counts = &mut self.report.counts;
             *(if is_overwritten {
                 &mut counts.overwritten
@@ -185,64 +208,49 @@ impl<'p, 'o> TablePass<'p, 'o> {
         *taken <= inserted
     }
 
-    /// Changes a row. Returns the obstacle instead, if an earlier pass has found one.
     fn write(
         &mut self,
         (offset, entry): (usize, &Entry<'_>),
         action: &Action<'_>,
         present: Option<&Version<'_>>,
         keeps_rowid: bool,
-    ) -> Result<Option<String>> {
-        let table = &self.table.now;
-        let (assignments, new) = match action {
-            Action::Delete => (&Vec::new(), None),
-            Action::Update(values) | Action::Insert(values) => {
-                (values, Some(self.merged(present, values)))
-            }
+    ) -> Result<()> {
+        let (table, old_rowid) = (&self.table.now, entry.before.as_ref().map(|it| it.rowid));
+        let (present, assignments) = match (present, action.assignments()) {
+            (Some(present), Some(assignments)) => (present, assignments),
+            (Some(present), None) => return self.session.delete(table, present),
+            (None, Some(values)) => return self.insert(values, old_rowid.filter(|_| keeps_rowid)),
+            (None, None) => return Ok(()),
         };
-        let rows = [present.map(|it| &it.values[..]), new.as_deref()];
-        if let Some(obstacle) = self
-            .obstacles
-            .get(&offset)
-            .cloned()
-            .or_else(|| self.keys.check(table, rows))
-        {
-            return Ok(Some(obstacle));
-        }
-        let old_rowid = entry.before.as_ref().map(|it| it.rowid);
-        let (Some(present), Some(new)) = (present, &new) else {
-            match present {
-                Some(present) => self.session.delete(table, present)?,
-                None => self.insert(assignments, old_rowid.filter(|_| keeps_rowid))?,
-            }
-            return Ok(None);
-        };
-        let update = |how| Sql::new(format!("UPDATE OR {how} {} SET ", quoted(&table.name)));
+        let update = |how| Sql::new(format!("UPDATE {how} {} SET ", quoted(&table.name)));
         let updated = self.session.run(
-            update("ABORT")
+            update(or_abort(table))
                 .pairs(&self.named(assignments), ", ")
                 .only(table, present),
         );
         if matches!(&updated, Err(ExecuteError::Sql(it)) if it.code == "SQLITE_CONSTRAINT_UNIQUE") {
             let rowid = [ValueRef::Integer(present.rowid)];
+            let new = &self.merged(Some(present), assignments);
             let rows =
                 [&present.values, new].map(|it| values::encode(rowid.iter().chain(it).copied()));
             self.reserve(rows[0].len() + rows[1].len())?;
             self.swapped.push((offset, rows));
-            return Ok(None);
+            return Ok(());
         }
         updated?;
-        // A REPLACE has given the row another rowid, and a search index may know it by the old one.
+        // A REPLACE has given the row another rowid, and a program may know it by the old one.
         if let Some(rowid) = old_rowid.filter(|it| {
-            self.has_hidden_rowid() && entry.after.as_ref().is_some_and(|after| after.rowid != *it)
+            !self.is_indexed
+                && self.has_hidden_rowid()
+                && entry.after.as_ref().is_some_and(|after| after.rowid != *it)
         }) {
             self.session.run(
-                update("IGNORE")
+                update("OR IGNORE")
                     .pairs(&[rowid_of(table, rowid)], "")
                     .only(table, present),
             )?;
         }
-        Ok(None)
+        Ok(())
     }
 
     fn swap(&mut self) -> Result<()> {
@@ -301,15 +309,8 @@ impl<'p, 'o> TablePass<'p, 'o> {
     where
         'p: 'v,
     {
-        let defaults = || {
-            self.table
-                .now
-                .layout
-                .columns
-                .iter()
-                .map(|it| it.default.borrowed())
-                .collect()
-        };
+        let columns = self.table.now.layout.columns.iter();
+        let defaults = || columns.map(|it| it.default.borrowed()).collect();
         let mut row: Vec<_> = present.map_or_else(defaults, |it| it.values.clone());
         values.iter().for_each(|(at, value)| row[*at] = *value);
         row

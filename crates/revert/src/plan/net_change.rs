@@ -1,6 +1,6 @@
 //! Makes a plan from the states before and after the transactions to revert.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidemark_engine::{Spill, table_layout};
@@ -9,20 +9,22 @@ use tidemark_protocol::sql::external_content;
 use tidemark_protocol::{Failure, PageNo, ValueRef};
 use tidemark_rows::{Change, Counter, Decoder, Pages, Table};
 
-use super::{Entry, Fate, Plan, ROW_BYTES, TablePlan};
+use super::{Fate, Plan, TablePlan};
 use crate::alterations::columns;
-use crate::decoding::{decode, options, read_tables, table_of};
+use crate::decoding::{decode, header, open, read_tables, table_of};
 use crate::parents::Parent;
 use crate::schema::{Object, Reference, is_among};
+use crate::search::{self, DroppedIndex};
 use crate::states::{Resources, undecoded, unwritable};
 use crate::{Request, refusal, values};
 
 /// The memory for each page of the database: its hashes, and its place in the decoder's maps.
 const PAGE_BYTES: usize = 56;
-const SEQUENCE: &str = "sqlite_sequence";
+/// The numbers that a user can set in the file's header, with their offsets.
+const NUMBERS: [(&str, usize); 2] = [("user_version", 60), ("application_id", 68)];
 
 impl Plan {
-    /// Returns the plan, and a decoder at the state `new` that reports the plan's tables.
+    /// Returns the plan, and a decoder at the state `old` for the tables that matter to it.
     pub(crate) fn decode(
         old: &dyn Pages,
         new: &dyn Pages,
@@ -43,21 +45,29 @@ impl Plan {
         names.extend(
             edited
                 .iter()
-                .filter(|it| it.kind == "table")
+                .filter(|it| it.is_table())
                 .map(|it| it.name.clone()),
         );
-        let chosen = choose(&request.tables, &names, &before)?;
+        let mut chosen = choose(&request.tables, &names)?;
+        let indexes = search::kept_by_triggers(&chosen, [&before, &after]);
+        chosen.retain(|it| !is_among(it, &indexes));
+        let left = Vec::from_iter(names.iter().filter(|it| !is_among(it, &chosen)).cloned());
         let is_new = |name: &&String| !after.iter().any(|it| it.name == **name);
         names.extend(request.present_tables.iter().filter(is_new).cloned());
-        let tables = || before.iter().filter(|it| it.kind == "table");
+        let tables = || before.iter().filter(|it| it.is_table());
         let parents = tables()
             .filter(|it| is_among(&it.name, &chosen))
             .flat_map(Object::parents);
         let parents = BTreeSet::from_iter(parents);
         names.extend(parents.iter().map(|it| it.table.clone()));
+        let children = after.iter().filter(|it| it.refers_to(&chosen));
+        names.extend(children.map(|it| it.name.clone()));
+        let decoder = open(old, &names)?;
 
         let mut plan = Self {
             tables: Vec::new(),
+            left,
+            followed: names,
             parents: parents.into_iter().map(Parent::new).collect(),
             conflicts: request.conflicts,
             old_names: before.iter().map(|it| it.name.clone()).collect(),
@@ -67,95 +77,59 @@ impl Plan {
             unwritten: Vec::new(),
             memory,
         };
-        let open = |pages, names| {
-            Decoder::open(pages, Arc::new(table_layout), options(names)).map_err(undecoded)
-        };
-        let mut decoder = open(old, names.clone())?;
         let mut others = BTreeSet::new();
         decode(
-            |sink| decoder.advance(old, new, written.iter().copied(), sink),
-            |change| match table_of(change) {
-                table if is_among(&table.name, &chosen) => plan.add(change, &before),
-                table => {
-                    if table.has_rows() && !others.contains(&table.name) {
-                        others.insert(table.name.clone());
-                    }
-                    plan.note_parents(change, old)
+            |sink| (decoder.clone()).advance(old, new, written.iter().copied(), sink),
+            |change| {
+                let name = &table_of(change).name;
+                if is_among(name, &chosen) {
+                    plan.add(change, &before)?;
+                } else if !others.contains(name) {
+                    others.insert(name.clone());
                 }
+                Ok(())
             },
         )?;
-        plan.add_dropped_rows(old)?;
+        let old_counters = counters(old)?;
+        plan.add_dropped_rows(old, &old_counters)?;
         plan.flush()?;
-        for at in 0..plan.tables.len() {
-            if plan.has_new_keys(at)? {
-                let table = &mut plan.tables[at];
-                let children = tables().filter(|it| {
-                    it.parents()
-                        .iter()
-                        .any(|to| to.table.eq_ignore_ascii_case(&table.then.name))
-                });
-                let children = Vec::from_iter(children.map(|it| it.name.clone()));
-                if !children.iter().all(|it| is_among(it, &names)) {
-                    names.extend(children.iter().cloned());
-                    decoder = open(new, names.clone())?;
-                }
-                table.children_if_rekeyed = Some(children);
-            }
+        for table in plan.tables.iter().filter(|it| !it.entries.is_empty()) {
+            search::check_not_remade(&table.then.name, [&before, &after])?;
         }
         let stays = |it: &String| {
-            format!(
-                "The transaction has also changed table {}, which was not chosen.",
-                quoted(it)
-            )
+            let (name, fate) = match is_among(it, &indexes) {
+                true => (quoted(it), "goes back only as far as triggers write it"),
+                false => (quoted(it), "was not chosen"),
+            };
+            format!("The transaction has also changed table {name}, which {fate}.")
         };
         plan.notes.extend(others.iter().map(stays));
         plan.note_definitions(&edited, &chosen);
-        Ok((plan, decoder))
-    }
-
-    /// Whether the transactions seem to have given rows other keys: a deleted row's values are now under another key, and an
-    /// inserted row's were under another before.
-    fn has_new_keys(&mut self, table: usize) -> Result<bool, Failure> {
-        let layout = &self.tables[table].then.layout;
-        let is_value = |at: &usize| !layout.key.contains(at) && !layout.columns[*at].is_generated;
-        let columns = Vec::from_iter((0..layout.columns.len()).filter(is_value));
-        let [has_deleted, has_inserted] = [
-            self.tables[table].has_deleted_rows,
-            self.tables[table].has_inserted_rows,
-        ];
-        if layout.key.is_empty() || columns.is_empty() || !(has_deleted && has_inserted) {
-            return Ok(false);
+        let new_counters = counters(new)?;
+        for (name, was) in &old_counters {
+            if new_counters.get(name).unwrap_or(&0) < was && after.iter().any(|it| it.name == *name)
+            {
+                plan.notes.push(format!(
+                    "The AUTOINCREMENT counter of {} was lowered from {was}. That stays, so old keys may be used again.",
+                    quoted(name)
+                ));
+            }
         }
-        self.memory
-            .grow(self.tables[table].entries.len() * ROW_BYTES / 2)?;
-        let table = &self.tables[table];
-        let hashes = || {
-            table.entries.iter().map(|offset| {
-                let Entry { before, after, .. } = self.entry(table, *offset);
-                [before, after]
-                    .map(|it| it.map(|row| values::hash(columns.iter().map(|at| row.values[*at]))))
-            })
-        };
-        let moves = |from: usize, to: usize| {
-            let only = HashSet::<_>::from_iter(
-                hashes()
-                    .filter(|it| it[to].is_none())
-                    .filter_map(|it| it[from]),
-            );
-            hashes()
-                .filter_map(|it| it[to])
-                .any(|it| only.contains(&it))
-        };
-        Ok(moves(0, 1) && moves(1, 0))
+        for (name, at) in NUMBERS {
+            let [was, is] = [header(old, at)?, header(new, at)?].map(u32::cast_signed);
+            let stays = || format!("The {name} was changed from {was} to {is}. That stays.");
+            plan.notes.extend((was != is).then(stays));
+        }
+        Ok((plan, decoder))
     }
 
     fn add(&mut self, change: Change<'_>, old_schema: &[Object]) -> Result<(), Failure> {
         match change {
             Change::Drop(table) => {
-                check_decodable(table)?;
+                check_decodable(table, true)?;
                 let objects = old_schema
                     .iter()
-                    .filter(|it| it.kind != "table" && it.belongs_to(&table.name));
+                    .filter(|it| !it.is_table() && it.belongs_to(&table.name));
                 let triggers = Vec::from_iter(objects.clone().filter(|it| it.kind == "trigger"));
                 let is_named = |name: &String| triggers.iter().any(|it| it.mentions(name));
                 let others = old_schema
@@ -167,12 +141,13 @@ impl Plan {
                 });
                 let own = old_schema
                     .iter()
-                    .filter(|it| it.kind == "table" && it.name == table.name);
+                    .filter(|it| it.is_table() && it.name == table.name);
                 let needs = needs.chain(own.flat_map(Object::parents));
                 self.table(table).fate = Fate::Dropped {
                     objects: objects.map(|it| it.sql.clone()).collect(),
                     needs: needs.collect(),
                     sequence: None,
+                    index: DroppedIndex::default(),
                 };
             }
             Change::Schema {
@@ -187,7 +162,9 @@ impl Plan {
                     "the transaction has dropped, renamed or rebuilt its columns",
                 ));
             }
-            Change::Touched(table) => check_decodable(table)?,
+            Change::Touched(table) => {
+                check_decodable(table, !is_among(&table.name, &self.old_names))?;
+            }
             Change::Read(row) | Change::Delete(row) => self.add_row(Some(row), None)?,
             Change::Create(row) => self.add_row(None, Some(row))?,
             Change::Update { before, after } => self.add_row(Some(before), Some(after))?,
@@ -196,30 +173,19 @@ impl Plan {
     }
 
     /// A decoder reports the drop of a table, but not its rows.
-    fn add_dropped_rows(&mut self, old: &dyn Pages) -> Result<(), Failure> {
-        let dropped = self
-            .tables
-            .iter()
-            .filter(|it| matches!(it.fate, Fate::Dropped { .. }));
-        let names = Vec::from_iter(dropped.map(|it| it.then.name.clone()));
-        if names.is_empty() {
-            return Ok(());
-        }
-        let mut counters = BTreeMap::new();
-        read_tables(old, [names, vec![SEQUENCE.to_owned()]].concat(), |row| {
-            if row.table.name != SEQUENCE {
-                self.add_row(Some(row), None)?;
-            } else if let [name, ValueRef::Integer(counter)] = *row.values {
-                counters.insert(values::text(name), counter);
-            }
-            Ok(())
-        })?;
-        for table in &mut self.tables {
-            if let Fate::Dropped { sequence, .. } = &mut table.fate {
-                *sequence = counters.get(&Some(table.then.name.clone())).copied();
+    fn add_dropped_rows(&mut self, old: &dyn Pages, counters: &Counters) -> Result<(), Failure> {
+        let mut names = Vec::new();
+        for TablePlan { then, fate, .. } in &mut self.tables {
+            if let Fate::Dropped {
+                sequence, index, ..
+            } = fate
+            {
+                *sequence = counters.get(&then.name).copied();
+                *index = DroppedIndex::read(old, then, &mut self.memory)?;
+                names.push(then.name.clone());
             }
         }
-        Ok(())
+        read_tables(old, names, |row| self.add_row(Some(row), None))
     }
 
     /// Names the changes of the schema that the revert leaves.
@@ -233,7 +199,7 @@ impl Plan {
         let left = edited
             .iter()
             .filter(|it| !self.tables.iter().any(|plan| has_whole(plan, &it.table)));
-        let left = left.filter(|it| it.kind != "table" || is_among(&it.name, chosen));
+        let left = left.filter(|it| !it.is_table() || is_among(&it.name, chosen));
         let left = BTreeSet::from_iter(left.map(|it| format!("{} {}", it.kind, quoted(&it.name))));
         let stays = |object| {
             format!("The definition of {object} was made, changed or dropped too. That stays.")
@@ -242,8 +208,22 @@ impl Plan {
     }
 }
 
-/// Returns the tables to revert. A search index with its own content goes with the table whose triggers write it.
-fn choose(asked: &[String], changed: &[String], schema: &[Object]) -> Result<Vec<String>, Failure> {
+/// The counter of each table with AUTOINCREMENT.
+type Counters = BTreeMap<String, i64>;
+
+fn counters(pages: &dyn Pages) -> Result<Counters, Failure> {
+    let mut all = Counters::new();
+    read_tables(pages, vec!["sqlite_sequence".to_owned()], |row| {
+        if let [name, ValueRef::Integer(counter)] = *row.values {
+            all.extend(values::text(name).zip(Some(counter)));
+        }
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+/// Returns the tables to revert.
+fn choose(asked: &[String], changed: &[String]) -> Result<Vec<String>, Failure> {
     if let Some(unknown) = asked.iter().find(|it| !is_among(it, changed)) {
         let changed = Vec::from_iter(BTreeSet::from_iter(changed.iter().map(|it| quoted(it))));
         return Err(Failure::bad_request(format!(
@@ -256,32 +236,17 @@ fn choose(asked: &[String], changed: &[String], schema: &[Object]) -> Result<Vec
             }
         )));
     }
-    let triggers = Vec::from_iter(
-        schema
-            .iter()
-            .filter(|it| it.kind == "trigger" && is_among(&it.table, asked)),
-    );
-    let is_search = |name: &str| {
-        let mut found = schema.iter().filter(|it| it.name == name);
-        found.any(|it| it.sql.starts_with("CREATE VIRTUAL"))
-            && triggers.iter().any(|it| it.mentions(name))
-    };
-    let is_chosen = |name: &&String| asked.is_empty() || is_among(name, asked) || is_search(name);
+    let is_chosen = |name: &&String| asked.is_empty() || is_among(name, asked);
     Ok(changed.iter().filter(is_chosen).cloned().collect())
 }
 
-/// Fails for a virtual table whose rows are neither decoded nor derived from others.
-fn check_decodable(table: &Table) -> Result<(), Failure> {
-    let stores_nothing = table
-        .layout
-        .shadows
-        .as_ref()
-        .is_some_and(|it| it.tables.is_empty());
-    match table.has_rows() || stores_nothing || external_content(&table.sql).is_some() {
-        true => Ok(()),
-        false => Err(refusal(
-            &table.name,
-            "the rows of such a virtual table cannot be read from the history",
-        )),
+/// Fails for a virtual table whose rows cannot be decoded. An index of external content passes if
+/// it was created or dropped, which `is_whole` says.
+fn check_decodable(table: &Table, is_whole: bool) -> Result<(), Failure> {
+    let stores_nothing = (table.layout.shadows.as_ref()).is_some_and(|it| it.tables.is_empty());
+    if table.has_rows() || stores_nothing || (is_whole && external_content(&table.sql).is_some()) {
+        return Ok(());
     }
+    let problem = "the rows of such a virtual table cannot be read from the history, and no trigger of a reverted table writes them";
+    Err(refusal(&table.name, problem))
 }

@@ -20,7 +20,7 @@ const MISTAKE: [&str; 3] = [
     "UPDATE prices SET cents = 0",
     "INSERT INTO prices VALUES (9, 0, 0)",
 ];
-const LATER: [&str; 1] = ["UPDATE prices SET sold = sold + 1 WHERE id = 1"];
+const LATER: [&str; 1] = ["INSERT INTO prices VALUES (5, 50, 1)"];
 const REPAIR: [&str; 3] = [
     "DELETE FROM prices WHERE id = 9",
     "UPDATE prices SET cents = id * 10",

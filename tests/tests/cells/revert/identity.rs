@@ -16,7 +16,7 @@ const CLEAR: &str = "UPDATE t SET note = NULL";
 
 /// Each case has the schema, the mistake, the later transactions, and the words of the refusal.
 #[rustfmt::skip]
-const REFUSED: [[&str; 4]; 34] = [
+const REFUSED: [[&str; 4]; 46] = [
     [FAMILY, "DELETE FROM c WHERE p = 2", STRANGER, "whose key another row has now"],
     [FAMILY, "UPDATE c SET p = 1", STRANGER, "whose key another row has now"],
     [FAMILY, "DROP TABLE c", STRANGER, "whose key another row has now"],
@@ -25,10 +25,10 @@ const REFUSED: [[&str; 4]; 34] = [
     [FAMILY, "DROP TABLE c", "DROP TABLE log", r#"triggers use "log""#],
     [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY)|INSERT INTO p VALUES (1), (2)", "whose key another row has now"],
     [BY_NAME, "DELETE FROM c", "UPDATE p SET name = 'b'|INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
-    [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row has now"],
-    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row has now"],
-    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (size, id INTEGER PRIMARY KEY); INSERT INTO p VALUES (7, 1), (8, 2)", "whose key another row has now"],
-    [BY_NAME, "DELETE FROM c", "ALTER TABLE p RENAME name TO n; UPDATE p SET n = 'b'; INSERT INTO p VALUES (2, 'a')", "whose key another row has now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p|CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row may have now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (1, 'x'), (2, 'y')", "whose key another row may have now"],
+    [FAMILY, "DELETE FROM c", "DROP TABLE p; CREATE TABLE p (size, id INTEGER PRIMARY KEY); INSERT INTO p VALUES (7, 1), (8, 2)", "whose key another row may have now"],
+    [BY_NAME, "DELETE FROM c", "ALTER TABLE p RENAME name TO n; UPDATE p SET n = 'b'; INSERT INTO p VALUES (2, 'a')", "whose key another row may have now"],
     [PRICES, CLEAR, "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
     [PRICES, "DELETE FROM t", "ALTER TABLE t DROP note; ALTER TABLE t ADD note", "added it again"],
     [PRICES, "UPDATE t SET price = 0", "DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, price, note); INSERT INTO t VALUES (1, 0, 'x'), (2, 0, 'y'), (3, 0, 'z')", "another row may have this key"],
@@ -51,6 +51,18 @@ const REFUSED: [[&str; 4]; 34] = [
     [FAMILY, "DROP TABLE c", "ALTER TABLE log RENAME line TO old; ALTER TABLE log ADD line", r#"triggers use "log""#],
     [PRICES, "DROP TABLE t", "CREATE TABLE t (a)", "rename it first"],
     ["CREATE TABLE t (k TEXT PRIMARY KEY, a, b); INSERT INTO t VALUES ('x', 1, 1)", "UPDATE t SET a = 0", "REPLACE INTO t VALUES ('x', 0, 2)", "another row has its key"],
+    [PRICES, "UPDATE t SET price = 0", "DELETE FROM t WHERE id = 3; INSERT INTO t (price, note) VALUES (0, 'eve')", "another row may have this key"],
+    [BY_NAME, "DELETE FROM c", "INSERT INTO p VALUES (0, 'b')|UPDATE p SET name = 'c' WHERE id = 1; UPDATE p SET name = 'a' WHERE id = 0", "whose key another row has now"],
+    [PRICES, "UPDATE t SET price = 0", "UPDATE t SET price = 10 WHERE id = 1", "was written since"],
+    [PRICES, "UPDATE t SET price = 0", "UPDATE t SET price = 1|UPDATE t SET price = 0", "was written since"],
+    [PRICES, "UPDATE t SET price = 0", "CREATE TABLE n (id INTEGER PRIMARY KEY, price); INSERT INTO n SELECT 4 - id, price FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t", "another row may have this key"],
+    [PRICES, "UPDATE t SET id = 9 WHERE id = 1; UPDATE t SET id = 1 WHERE id = 2; UPDATE t SET id = 2 WHERE id = 9", "UPDATE t SET note = 'x' WHERE id = 1", "changed primary keys"],
+    [PRICES, "UPDATE t SET id = 9, price = 0 WHERE id = 1", "UPDATE t SET note = 'x' WHERE id = 9", "changed primary keys"],
+    [FAMILY, "DELETE FROM c", "DELETE FROM p WHERE id = 2; INSERT INTO p (name) VALUES ('stranger')", "whose key another row may have now"],
+    [FAMILY, "UPDATE p SET name = 'x'", "INSERT INTO c VALUES (9, 1)", "refer to it"],
+    [FAMILY, "UPDATE p SET name = 'x'", "CREATE TABLE d (p REFERENCES p)|INSERT INTO d VALUES (1)", "refer to it"],
+    [FAMILY, "UPDATE p SET name = 'x'", "ALTER TABLE log ADD p REFERENCES p|INSERT INTO log (p) VALUES (1)", "refer to it"],
+    [FAMILY, "UPDATE p SET name = 'x'", "INSERT INTO log VALUES (1)|ALTER TABLE log ALTER COLUMN line TO line REFERENCES p", "refer to it"],
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +90,8 @@ async fn a_plain_migration_and_unused_new_keys_do_not_stop_a_revert() {
     let mistake = shop.write("UPDATE t SET n = NULL").await;
     shop.write("ALTER TABLE t RENAME n TO m; UPDATE t SET c = 1")
         .await;
-    shop.revert(&mistake, "stop").await;
+    shop.refuses(&mistake, "written since").await;
+    shop.revert(&mistake, "overwrite").await;
     assert_eq!(shop.rows("SELECT m, c FROM t").await, "a,1 b,1 c,1");
 
     let shop = Shop::new(&cells, "rekeyed", FAMILY).await;
@@ -136,7 +149,8 @@ async fn children_return_to_a_parent_that_was_rebuilt_with_its_rows() {
     const REBUILD: &str = "CREATE TABLE n (id INTEGER PRIMARY KEY, added, name); INSERT INTO n (id, name) SELECT * FROM p|DROP TABLE p|ALTER TABLE n RENAME TO p";
     let cells = start().await;
     let renames = "ALTER TABLE p RENAME TO q|ALTER TABLE q RENAME TO p";
-    let elsewhere = "CREATE TABLE scratch (a); DROP TABLE scratch; UPDATE p SET name = 'new'";
+    let elsewhere =
+        "CREATE TABLE scratch (a); DROP TABLE scratch; UPDATE p SET name = 'new' WHERE id = 1";
     for (at, later) in [REBUILD, &REBUILD.replace('|', ";"), renames, elsewhere]
         .into_iter()
         .enumerate()
@@ -156,20 +170,43 @@ async fn children_return_to_a_parent_that_was_rebuilt_with_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_preview_names_rows_that_may_have_changed_their_keys() {
+async fn overwriting_settles_a_doubt_but_gives_no_row_another_parent() {
     let cells = start().await;
-    let schema =
-        "CREATE TABLE t (id INTEGER PRIMARY KEY, price, a, b); INSERT INTO t VALUES (1, 10, 1, 1)";
-    #[rustfmt::skip]
-    let cases = [
-        ("UPDATE t SET price = 0", "REPLACE INTO t VALUES (1, 0, 2, 2)", "counts as the same row"),
-        ("UPDATE t SET id = 9, price = 0", "UPDATE t SET a = 2", "under both keys"),
-    ];
-    for (at, (mistake, later, words)) in cases.into_iter().enumerate() {
-        let shop = Shop::new(&cells, &format!("shop-{at}"), schema).await;
-        let request = json!({ "transaction": shop.write(mistake).await, "conflicts": "keep" });
-        shop.write(later).await;
-        let preview = shop.succeed("revert_preview", request).await;
-        assert!(preview["notes"].to_string().contains(words), "{preview}");
+    let shop = Shop::new(&cells, "doubt", FAMILY).await;
+    let mistake = shop.write("UPDATE p SET name = 'x'").await;
+    shop.write("INSERT INTO c VALUES (9, 1)").await;
+    let rows = &shop.revert(&mistake, "overwrite").await["rows"];
+    assert_eq!([&rows["updated"], &rows["overwritten"]], [2, 1]);
+
+    let shop = Shop::new(&cells, "reused", FAMILY).await;
+    let first = shop.write("DELETE FROM p").await;
+    let last = shop
+        .write("INSERT INTO p (name) VALUES ('cy'), ('di')")
+        .await;
+    shop.write("INSERT INTO c VALUES (9, 2)").await;
+    let request = json!({ "transaction": first, "through": last, "conflicts": "overwrite" });
+    shop.succeed("revert", request).await;
+    let rows = shop.rows("SELECT c.id, name FROM c JOIN p ON p.id = c.p ORDER BY 1");
+    assert_eq!(rows.await, "1,one 9,di");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_a_rebuild_has_emptied_comes_back() {
+    let cells = start().await;
+    for (at, (columns, values)) in [
+        ("name, size", "name, 7, 0"),
+        ("size, name", "7, name, 0"),
+        ("name NOT NULL", "name, 0"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let shop = Shop::new(&cells, &format!("shop-{at}"), FAMILY).await;
+        let mistake = shop.write(&format!(
+            "CREATE TABLE n (id INTEGER PRIMARY KEY, {columns}, added); INSERT INTO n SELECT id, {values} FROM p; DROP TABLE p; ALTER TABLE n RENAME TO p"
+        )).await;
+        shop.succeed("revert", json!({ "transaction": mistake, "tables": ["c"] }))
+            .await;
+        assert_eq!(shop.rows("SELECT * FROM c").await, "1,1 2,2", "{columns}");
     }
 }
