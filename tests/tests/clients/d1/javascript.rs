@@ -53,7 +53,7 @@ const RUNTIMES: [(&str, &str, &str, &[&str]); 2] = [
     ),
 ];
 /// Longest that one step may take, on a busy machine.
-const STEP_WAIT: Duration = Duration::from_secs(120);
+const STEP_WAIT: Duration = Duration::from_secs(600);
 
 #[test]
 fn the_package_has_our_version_and_names_no_registry() {
