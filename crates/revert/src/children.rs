@@ -19,6 +19,8 @@ const CHILD_BYTES: usize = 112;
 pub(crate) struct Children {
     sql: String,
     keys: Vec<(Vec<String>, Reference)>,
+    /// How many deleted children have left memory that is charged already.
+    spare: usize,
 }
 
 impl Children {
@@ -60,11 +62,14 @@ impl Children {
             let child = key_of(row) ^ hash([name, ValueRef::Integer(number)]);
             let has_null = columns.iter().any(|at| row.values[*at] == ValueRef::Null);
             if has_null || matches!(change, Change::Delete(_)) {
-                parent.children.remove(&child);
+                self.spare += usize::from(parent.children.remove(&child).is_some());
             } else if !matches!(change, Change::Update { before, .. } if is_marked && key_in(before.values) == key)
                 && parent.children.insert(child, (key, is_unseen)).is_none()
             {
-                plan.memory.grow(CHILD_BYTES)?;
+                match self.spare {
+                    0 => plan.memory.grow(CHILD_BYTES)?,
+                    _ => self.spare -= 1,
+                }
             }
         }
         Ok(())

@@ -20,10 +20,13 @@ use crate::{refusal, values};
 
 /// The words with which a write can begin. The first three are also the events of triggers.
 const VERBS: [&str; 4] = ["delete", "insert", "update", "replace"];
+/// With more temporary triggers, SQLite's hash table grows, which changes their order.
+const ORDERED_TRIGGERS_MAX: usize = 9;
 /// How many rows one statement adds to an index that comes back.
 const ROWS_PER_STATEMENT: usize = 1000;
 
 /// A statement of a trigger that writes a virtual table.
+#[derive(Clone, Copy)]
 struct IndexWrite<'s> {
     trigger: &'s Object,
     /// The trigger's definition up to its first statement.
@@ -109,28 +112,35 @@ impl<'s> Triggers<'s> {
         let mut writes = index_writes(name, schema);
         writes.retain(|it| !table.entries.is_empty() && !is_among(it.index, &others));
         let has = |index, event| (writes.iter()).any(|it| it.index == index && it.fires_on(event));
+        // Where only inserts or only deletes reach an index, the trigger cannot undo the others.
+        let (lone, writes): (Vec<_>, Vec<_>) = (writes.iter().copied()).partition(|it| {
+            !it.fires_on("update") && has(it.index, "insert") != has(it.index, "delete")
+        });
+        if (table.has_deleted_rows || table.has_inserted_rows)
+            && let Some(write) = lone.iter().find(|it| is_among(it.index, &plan.left))
+        {
+            return Err(write.refusal("has no opposite that could undo it"));
+        }
         // SQLite fires stored triggers newest first, and temporary ones oldest first.
-        let triggers = writes.chunk_by(|one, other| one.trigger.name == other.trigger.name);
-        for all in triggers.rev() {
-            let (trigger, head, index) = (all[0].trigger, all[0].head, all[0].index);
+        let triggers = || writes.chunk_by(|one, other| one.trigger.name == other.trigger.name);
+        let keeps_order = triggers().count() <= ORDERED_TRIGGERS_MAX;
+        for all in triggers().rev() {
+            let (trigger, head) = (all[0].trigger, all[0].head);
             let body = String::from_iter(all.iter().flat_map(|it| [it.sql, "; "]));
             let sql = format!("CREATE TEMP{}{body}END", &head["CREATE".len()..]);
-            let [deletes, inserts] = [has(index, "delete"), has(index, "insert")];
+            let has_rival =
+                |one: &IndexWrite<'_>| writes.iter().any(|other| one.competes_with(other));
             let problem = if trigger.mentions("raise") && trigger.mentions("ignore") {
                 "may skip statements"
             } else if may_read(&sql, &others, schema) {
                 "may read another reverted table, so they must be reverted one by one, parents first"
-            } else if (table.has_deleted_rows && deletes && !inserts)
-                || (table.has_inserted_rows && inserts && !deletes)
-            {
-                "has no opposite that could undo it"
+            } else if !keeps_order && all.iter().any(has_rival) {
+                "would fire in another order than usual among so many"
             } else {
                 session.define(name, sql)?;
                 continue;
             };
-            let [trigger, index] = [&trigger.name, index].map(|it| quoted(it));
-            let problem = format!("its trigger {trigger} writes {index}, and {problem}");
-            return Err(ExecuteError::Refused(refusal(name, &problem)));
+            return Err(all[0].refusal(problem));
         }
         Ok(Self(writes))
     }
@@ -160,6 +170,20 @@ impl IndexWrite<'_> {
     fn fires_on(&self, event: &str) -> bool {
         let first = tokens(self.head).find(|it| it.is_any(&VERBS[..3]));
         first.is_some_and(|it| it.is(event))
+    }
+
+    /// Whether another trigger writes the same index on the same event.
+    fn competes_with(&self, other: &Self) -> bool {
+        let fire_both = |event: &&str| self.fires_on(event) && other.fires_on(event);
+        self.index == other.index
+            && self.trigger.name != other.trigger.name
+            && VERBS.iter().any(fire_both)
+    }
+
+    fn refusal(&self, problem: &str) -> ExecuteError {
+        let [trigger, index] = [&self.trigger.name, self.index].map(|it| quoted(it));
+        let problem = format!("its trigger {trigger} writes {index}, and {problem}");
+        ExecuteError::Refused(refusal(&self.trigger.table, &problem))
     }
 }
 

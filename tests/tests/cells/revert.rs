@@ -99,6 +99,19 @@ const ORDERS: &str = "
     INSERT INTO items VALUES (1, 'tea'), (1, 'jam'), (2, 'oil')";
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_that_only_look_moved_can_be_overwritten() {
+    let cells = start().await;
+    let fill =
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, count); INSERT INTO t VALUES (1, 5), (2, 4)";
+    let shop = Shop::new(&cells, "shop", fill).await;
+    let mistake = shop.write("UPDATE t SET count = count - 1").await;
+    shop.write("UPDATE t SET count = 9 WHERE id = 1").await;
+    shop.refuses(&mistake, "overwrite the later values").await;
+    shop.revert(&mistake, "overwrite").await;
+    assert_eq!(shop.rows("SELECT * FROM t").await, "1,5 2,4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rows_go_back_unless_they_were_written_since() {
     let cells = start().await;
     for (conflicts, rows) in [

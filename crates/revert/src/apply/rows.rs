@@ -87,21 +87,22 @@ impl<'p, 'o> TablePass<'p, 'o> {
         self.check_keys().map(|()| self.report)
     }
 
-    /// Fails if there is a conflict, and the transactions may have given rows other keys. Two
+    /// Fails if a row with a conflict stays, and the transactions may have given rows other keys. Two
     /// entries are then one row, which would be lost or doubled if only one of them went back.
     fn check_keys(&self) -> Result<()> {
         let (table, report) = (self.table, &self.report);
-        let Some(RevertConflict { key, reason }) = report.conflicts.first() else {
+        let first = report.conflicts.first().filter(|_| report.counts.kept > 0);
+        let Some(RevertConflict { key, reason }) = first else {
             return Ok(());
         };
         let mut olds = (table.entries.iter()).filter_map(|it| self.plan.entry(table, *it).before);
         let has_moved = !table.then.layout.key.is_empty()
             && olds.any(|it| self.conflicting.contains(&self.content(&it)));
-        if !has_moved && !(table.may_have_new_keys && report.counts.kept > 0) {
+        if !has_moved && !table.may_have_new_keys {
             return Ok(());
         }
         let problem = format!(
-            "the transaction may have changed primary keys, so its rows can only go back together, and there are conflicts: where {key}, {reason}"
+            "the transaction may have changed primary keys, so its rows can only go back together, and there are conflicts: where {key}, {reason}. If each key still means the same row, overwrite the later values"
         );
         Err(ExecuteError::Refused(refusal(&table.now.name, &problem)))
     }

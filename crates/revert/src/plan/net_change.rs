@@ -104,6 +104,14 @@ impl Plan {
             format!("The transaction has also changed table {name}, which {fate}.")
         };
         plan.notes.extend(others.iter().map(stays));
+        for index in after.iter().filter(|it| !is_among(&it.name, &indexes)) {
+            if external_content(&index.sql).is_some_and(|it| is_among(&it, &chosen)) {
+                plan.notes.push(format!(
+                    "No trigger keeps the index {}. If it should change with the reverted rows, rebuild it.",
+                    quoted(&index.name)
+                ));
+            }
+        }
         plan.note_definitions(&edited, &chosen);
         let new_counters = counters(new)?;
         for (name, was) in &old_counters {

@@ -89,6 +89,22 @@ async fn a_dropped_index_comes_back_with_its_own_rows_and_options() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_index_that_the_mistake_has_not_reached_stays_as_it_is() {
+    let cells = start().await;
+    let shop = Shop::new(&cells, "shop", &format!("{DOCS}; DROP TRIGGER removed")).await;
+    let totals = "SELECT hex(block) FROM search_data WHERE id = 1";
+    let before = shop.rows(totals).await;
+    let mistake = shop.write("DELETE FROM docs").await;
+    shop.revert(&mistake, "stop").await;
+    assert_eq!(shop.rows(totals).await, before);
+    assert_eq!(shop.rows(FOUND).await, "1 3");
+
+    shop.write("DROP TRIGGER added").await;
+    let notes = shop.notes(&shop.write("DELETE FROM docs").await).await;
+    assert!(notes.contains("No trigger keeps the index"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_index_that_its_triggers_cannot_keep_right_stops_the_revert() {
     const READS: &str =
         "CREATE TABLE tags (doc, tag); CREATE TRIGGER tagged AFTER UPDATE ON docs BEGIN
@@ -97,8 +113,13 @@ async fn an_index_that_its_triggers_cannot_keep_right_stops_the_revert() {
         SELECT raise(IGNORE) WHERE NOT new.price; INSERT INTO search (rowid, body) VALUES (new.id, new.body); END";
     const REMAKES: &str = "DROP TRIGGER added; INSERT INTO docs VALUES (4, 'tea', 1);
         CREATE TRIGGER added AFTER INSERT ON docs BEGIN INSERT INTO search (rowid, body) VALUES (new.id, new.body); END";
+    let many = String::from_iter((0..8).map(|it| {
+        format!("CREATE TRIGGER t{it} AFTER UPDATE ON docs BEGIN INSERT INTO search (rowid, body) VALUES (new.id, '{it}'); END;")
+    }));
     #[rustfmt::skip]
     let cases = [
+        (&*many, "UPDATE docs SET price = 2", "in another order"),
+        ("DROP TRIGGER removed", "INSERT INTO docs VALUES (4, 'tea', 1)", "has no opposite"),
         (READS, "UPDATE docs SET price = 2; INSERT INTO tags VALUES (9, 'x')", "may read another reverted table"),
         (SKIPS, "UPDATE docs SET price = 0", "may skip statements"),
         ("DROP TRIGGER added", "DELETE FROM docs", "has no opposite"),
